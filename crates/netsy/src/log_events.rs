@@ -128,6 +128,7 @@ fn faults(sources: &[(String, String)], page: &str, conditions: &[&str]) -> Vec<
             Err(error) => wrong.push(format!("{file}: {error}")),
         }
     }
+
     let mut events: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in &calls {
         let place = &call.place;
@@ -147,6 +148,7 @@ fn faults(sources: &[(String, String)], page: &str, conditions: &[&str]) -> Vec<
             }
         }
     }
+
     let rows = rows(page, conditions, &mut wrong);
     for (name, calls) in &events {
         let first = calls[0];
@@ -163,9 +165,11 @@ fn faults(sources: &[(String, String)], page: &str, conditions: &[&str]) -> Vec<
             wrong.push(row);
         }
     }
+
     for name in rows.keys().filter(|name| !events.contains_key(name.as_str())) {
         wrong.push(format!("{name} is on the page, and nothing logs it"));
     }
+
     wrong
 }
 
@@ -201,9 +205,11 @@ fn every_event_is_named_and_documented() {
 fn the_check_finds_every_kind_of_problem() {
     let faults =
         |source: &str, page: &str| faults(&[("a.rs".to_owned(), source.to_owned())], page, &["c", "d"]).join("\n");
+
     let good = r#"fn f() { select! { _ = x => tracing::warn!(event = "b_c", %why, n = a.f(1, 2), "t {}", y) } }"#;
     let page = "| event | level |\n|---|---|\n| `b_c` | warn | `c`, `d` | `n`, `why` | it is | do |\n";
     assert_eq!(faults(good, page), "");
+
     let and = |more: &str| format!("{good}\n{more}");
     for (source, page, known) in [
         (and(""), "", "a.rs:1: the page should say: | `b_c` | warn | … | `n`, `why` | … | … |"),
@@ -224,6 +230,7 @@ fn the_check_finds_every_kind_of_problem() {
         let found = faults(&source, page);
         assert!(found.contains(known), "{source}\n{page}\n{found}");
     }
+
     // Comments, strings, tests and debug lines are not events.
     let none = r#"
         // info!("t")

@@ -32,6 +32,7 @@ pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
             directives.push(format!("{target}={}", level(trim(given)).as_deref().unwrap_or(given)));
         }
     }
+
     if !has_default {
         if !names_netsy && unknown.is_empty() && !directives.is_empty() {
             unknown.push(filter);
@@ -39,6 +40,7 @@ pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
         directives.insert(0, if names_netsy && unknown.is_empty() { "error" } else { "info" }.to_owned());
     }
     let directives = directives.join(",");
+
     warnings.extend(unknown.iter().map(|part| {
         format!(
             "--log (NETSY_LOG): {part:?} is neither a level (error, warn, info, debug, trace) nor a netsy module; \

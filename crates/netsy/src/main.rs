@@ -144,23 +144,27 @@ fn main() -> ExitCode {
 unsafe fn parse_command() -> anyhow::Result<Command> {
     let mut warnings = vec![];
     let mut line: Vec<_> = std::env::args_os().collect();
+
     // etcd's flags follow Go's syntax, which neither clap nor the normalization of arguments knows.
     if let Some(flags) = command::etcd::arguments(&line) {
         // SAFETY: guaranteed by the caller.
         unsafe { input::normalize_environment(&Cli::command(), &["etcd".into()], &mut warnings)? };
         return Ok(Command::Etcd { flags: flags.to_vec() });
     }
+
     let arguments = line.get_mut(1..).unwrap_or_default();
     // These take keys, in which every byte counts.
     let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
     let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert", "usage"]);
     let has_flag = |flag: &str| arguments.iter().any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
     let is_for_etcdctl = is_one_of(&["get"]) && !["--at", "--output", "-o"].into_iter().any(has_flag);
+
     if !takes_keys {
         input::normalize_arguments(arguments, &mut warnings)?;
     }
     // SAFETY: guaranteed by the caller.
     unsafe { input::normalize_environment(&Cli::command(), arguments, &mut warnings)? };
+
     let matches = help::grouped(Cli::command()).try_get_matches_from(line);
     let parsed = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)).map(|cli| cli.command);
     match &parsed {
@@ -170,6 +174,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
         Err(_) if is_for_etcdctl => return Ok(Command::Put { arguments: vec![] }),
         _ => {}
     }
+
     // Before a usage error, which a misspelled variable may explain.
     logs::config_warnings(&warnings);
     Ok(parsed.unwrap_or_else(|usage| logs::exit_with_usage(&usage)))

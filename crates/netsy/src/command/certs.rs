@@ -110,13 +110,16 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
     };
     check_name("cluster id", &cluster_id)?;
     std::fs::create_dir_all(&args.place.dir).with_context(|| format!("directory {}", args.place.dir.display()))?;
+
     let mut params = params(args.days, &format!("netsy CA of {cluster_id}"))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.subject_alt_names.push(uri(&CaIdentity { cluster_id: cluster_id.clone() }.to_string())?);
+
     let key = KeyPair::generate().context("generating a key")?;
     let certificate = params.self_signed(&key).context("signing")?;
     let [crt, key_path] = write_pair(&args.place.dir, "ca", &certificate.pem(), &key.serialize_pem())?;
+
     Ok(format!(
         "Created a CA for the cluster {cluster_id}, valid for {days} days:\n\
          \x20 {crt}    every node and every client gets a copy\n\
@@ -135,6 +138,7 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
     let ca = Ca::open(&args.place.dir)?;
     let node_id = NodeId::new(args.name.as_str())?;
     let identity = Identity::peer(&ca.cluster_id, &node_id);
+
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     for host in args.hosts {
         ensure!(!host.is_empty(), "--host is empty: set a host name or an address");
@@ -142,9 +146,11 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
             hosts.push(host);
         }
     }
+
     let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let (certificate, key) = ca.issue(&identity, &hosts, usages, args.days)?;
     let [crt, key] = write_pair(&args.place.dir, &format!("node-{node_id}"), &certificate, &key)?;
+
     Ok(format!(
         "Created a certificate for {identity}, valid for {days} days, for the hosts {hosts}:\n\n\
          Set for that node (it uses the certificate for both clients and peers):\n\

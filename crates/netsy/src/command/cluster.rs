@@ -49,6 +49,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
         ClusterCommand::Set(SetArgs { quorum, copies_min, elections, node }) => {
             let sets_numbers = quorum.is_some() || copies_min.is_some();
             ensure!(sets_numbers || elections.is_some(), "nothing to set: pass --quorum, --copies-min or --elections");
+
             let set = elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections }));
             let set = match set.transpose() {
                 Err(error) if sets_numbers => {
@@ -56,6 +57,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
                 }
                 set => set?,
             };
+
             let view = if sets_numbers {
                 node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?
             } else {
@@ -64,6 +66,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
             (view, set.or_else(|| read_elections(&node)))
         }
     };
+
     let elections = elections.map(|view| format!("elections {}\n", view.elections.escape_debug()));
     say(&(describe_cluster(&view) + &elections.unwrap_or_default()))
 }

@@ -119,6 +119,7 @@ impl ClusterArgs {
                 }
             },
         };
+
         let storage = config::storage_url::location(what, input::trim(&url))?;
         let settings = json!({ "cluster_id": self.cluster_id.as_deref().unwrap_or(CLUSTER_ID), "storage": storage });
         config::parse(&settings.to_string())

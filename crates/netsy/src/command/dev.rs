@@ -93,19 +93,23 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     if let Some(copies_min) = args.copies_min {
         ensure!((1..=100).contains(&copies_min), "--copies-min {copies_min}: must be from 1 to 100");
     }
+
     std::fs::create_dir_all(&args.data_dir).with_context(|| format!("data directory {}", args.data_dir.display()))?;
     let data_dir =
         args.data_dir.canonicalize().with_context(|| format!("data directory {}", args.data_dir.display()))?;
+
     let settings = settings(&args, &data_dir.join("store"))?;
     let source = args.config.as_deref().unwrap_or(Path::new("(built in)"));
     let loaded = config::from_json(&settings).map_err(|problems| anyhow!(config::in_file(source, &problems)))?;
     logs::config_warnings(&loaded.warnings);
     let mut cluster = loaded.config;
+
     if args.nodes > 1 {
         ensure!(
             args.listen_health.is_none(),
             "--listen-health cannot be used with --nodes: each node serves health checks on its client port"
         );
+
         let path = data_dir.join("cluster.jsonc");
         let text = format!("// Written by `netsy dev --nodes {}` at each start.\n{settings:#}\n", args.nodes);
         std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
@@ -120,6 +124,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
             logs: args.logs(),
         });
     }
+
     cluster.storage.extra_latency = run_node::store_latency_from_environment()?;
     let node_id = NodeId::new("dev-1").map_err(|e| anyhow!("{e}"))?;
     let listen = Listen { client: Some(args.listen_client), health: args.listen_health, ..Listen::new(node_id) };
@@ -137,6 +142,7 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
         }
         None => built_in_settings(args.copies_min),
     };
+
     let store = store.to_str().with_context(|| format!("--data-dir {:?} is not valid UTF-8", args.data_dir))?;
     let mut storage = json!({ "provider": "file", "path": store });
     // These do not depend on the store, and ignoring them would leave it unencrypted.
@@ -148,11 +154,13 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
         warnings.push(format!("the storage section has no effect on `netsy dev`, which stores objects in {store:?}; only its encryption keys apply"));
     }
     settings["storage"] = storage;
+
     if let Some(Value::Object(replication)) = settings.get_mut("replication")
         && replication.remove("read_lease").is_some()
     {
         warnings.push("replication.read_lease has no effect on `netsy dev`".to_owned());
     }
+
     logs::config_warnings(&warnings);
     Ok(settings)
 }

@@ -101,6 +101,7 @@ impl Node {
     fn start(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("log {}", self.log.display()))?;
+
         let binary = std::env::current_exe().context("locating the netsy binary")?;
         let mut command = std::process::Command::new(binary);
         command
@@ -119,6 +120,7 @@ impl Node {
             .stderr(log)
             // Ctrl-C goes to this process, which stops the nodes.
             .process_group(0);
+
         // Inherited variables must not configure another node or certificates.
         for (name, _) in std::env::vars_os() {
             let own = name.to_str().is_some_and(|name| {
@@ -130,6 +132,7 @@ impl Node {
             }
         }
         command.envs(cluster.logs.environment());
+
         // Only Linux has a parent-death signal. Elsewhere the nodes outlive a supervisor that is killed with SIGKILL.
         #[cfg(target_os = "linux")]
         // SAFETY: prctl is async-signal-safe, and nothing else happens between fork and exec.
@@ -139,6 +142,7 @@ impl Node {
                 rustix::process::set_parent_process_death_signal(Some(term)).map_err(Into::into)
             });
         }
+
         let child = Command::from(command).spawn().with_context(|| format!("starting {}", self.name))?;
         self.child = Some(child);
         Ok(())
@@ -179,6 +183,7 @@ impl Node {
 async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
+
     let mut nodes = nodes_of(cluster)?;
     for node in &nodes {
         for address in [node.client, node.peer] {
@@ -187,13 +192,16 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
                 .with_context(|| format!("{} cannot listen on {address}: choose --listen-client", node.name))?;
         }
     }
+
     for node in &mut nodes {
         node.start(cluster)?;
     }
+
     // The limit stops endless input such as /dev/zero, and is more than anyone types.
     let typed = tokio::io::AsyncReadExt::take(tokio::io::stdin(), 1 << 20);
     let mut typed = BufReader::new(typed).lines();
     let mut terminal = true;
+
     let started = Instant::now();
     let mut welcomed = false;
     let mut stop = false;
@@ -221,6 +229,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
                         print_line(&format!("{} exited ({status}); `start {}` starts it again", node.name, node.name));
                     }
                 }
+
                 if !welcomed && !stop {
                     let view = all_serve(&nodes, cluster.voters_max).await;
                     if view.is_some() || started.elapsed() > READY_TIMEOUT {
@@ -231,6 +240,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
             }
         }
     }
+
     print_line("stopping the nodes; Ctrl-C again kills them");
     let stopped = stop_all(&mut nodes, cluster.drain_timeout * 2 + STOP_GRACE, &mut interrupt).await;
     match failed {
@@ -259,9 +269,11 @@ fn all_vote(view: &ClusterView, nodes: usize, voters_max: usize) -> bool {
 fn run_command(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Result<()> {
     const COMMANDS: &str =
         "kill N (kill -9), stop N (SIGTERM), start N, wipe N (its database, once it has exited), list";
+
     let mut words = line.split_whitespace();
     let (Some(what), which) = (words.next(), words.next()) else { return Ok(()) };
     ensure!(words.next().is_none(), "{line:?} has too many arguments: {COMMANDS}");
+
     if what == "list" {
         for node in nodes.iter() {
             match node.pid() {
@@ -271,9 +283,11 @@ fn run_command(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Res
         }
         return Ok(());
     }
+
     let which = which.ok_or_else(|| anyhow!("{line:?} is not a command: {COMMANDS}"))?;
     let name = if which.starts_with("dev-") { which.to_string() } else { format!("dev-{which}") };
     let node = nodes.iter_mut().find(|node| node.name == name).ok_or_else(|| anyhow!("there is no node {name}"))?;
+
     match what {
         "kill" => node.signal(rustix::process::Signal::KILL),
         "stop" => node.signal(rustix::process::Signal::TERM),
@@ -308,12 +322,14 @@ async fn stop_all(
     interrupt: &mut tokio::signal::unix::Signal,
 ) -> anyhow::Result<()> {
     let none_runs = nodes.iter().all(|node| node.child.is_none());
+
     // Signal all nodes at once. The cluster orders their shutdown itself.
     for node in nodes.iter().filter(|node| node.child.is_some()) {
         if let Err(error) = node.signal(rustix::process::Signal::TERM) {
             print_line(&format!("{error:#}"));
         }
     }
+
     let begun = Instant::now();
     let mut unclean = vec![];
     let mut logged = false;
@@ -325,6 +341,7 @@ async fn stop_all(
         if kill && !std::mem::replace(&mut logged, true) {
             print_line("killing the remaining nodes: writes that were not uploaded are in their databases");
         }
+
         for node in nodes.iter_mut() {
             if let Some(status) = node.exit_status()?
                 && !status.success()
@@ -340,6 +357,7 @@ async fn stop_all(
             }
         }
     }
+
     ensure!(unclean.is_empty(), "{}", unclean.join("\n"));
     if none_runs {
         print_line("no node was running: writes that killed nodes had not uploaded are only in their databases");
@@ -356,6 +374,7 @@ fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
         netsy::version::FULL,
         nodes.len()
     ));
+
     for node in nodes {
         let relative =
             |path: &Path| cluster.display_dir.join(path.file_name().unwrap_or_default()).display().to_string();
@@ -376,6 +395,7 @@ fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
         Some(view) => print_line(&format!("  durability    {}\n  Primary       {}", view.survives, view.primary)),
         None => print_line("  not all nodes are ready yet: see the logs"),
     }
+
     let example = nodes.last().and_then(Node::pid).unwrap_or_default();
     print_line(&format!(
         "\n\

@@ -50,10 +50,12 @@ pub fn run(args: ExportArgs) -> anyhow::Result<()> {
     // Create the file before the long read, to fail early. Only its owner may read it, because it contains all values.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.file);
     let mut file = file.with_context(|| format!("{}: name a new file, in an existing directory", named()))?;
+
     let exported = export(&args).and_then(|found| {
         file.write_all(&found.bytes).and_then(|()| file.sync_all()).with_context(named)?;
         Ok(found)
     });
+
     match exported {
         Ok(found) => say(&format!(
             "{}: {} keys and {} leases, as of revision {}\n\
@@ -163,11 +165,13 @@ async fn read_keys(
     let mut revision = 0;
     let mut pages = RangePages::new(vec![0], vec![0]);
     let mut reported_at = Instant::now();
+
     while let Some(response) = pages.next(range).await? {
         if revision == 0 {
             revision = response.header.as_ref().context("the response has no revision")?.revision;
             pages.pin(revision);
         }
+
         bytes += response.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum::<usize>();
         // Check while reading, because checking at the end could take several times the memory.
         ensure!(
@@ -177,11 +181,13 @@ async fn read_keys(
             BODY_BYTES_MAX >> 30
         );
         kvs.extend(response.kvs);
+
         if response.more && reported_at.elapsed() >= PROGRESS_EVERY {
             reported_at = Instant::now();
             on_stderr(&format!("{} keys so far", kvs.len()));
         }
     }
+
     Ok((kvs, revision))
 }
 
@@ -215,16 +221,19 @@ fn entries(kvs: Vec<KeyValue>, leases: &BTreeMap<i64, i64>, revision: i64, time:
             part.push(kv);
         }
     }
+
     // Never reuse a revision of the source, or a compare against it could succeed although the key has changed. Also
     // skip one revision, so that a watch that resumes right after the source's last revision is below the compaction.
     // Keys have new revisions, so the watcher must relist.
     let first = revision + 2;
+
     let mut granted = leases.iter().map(|(id, ttl)| Mutation::LeaseGrant { id: LeaseId(*id), ttl_seconds: *ttl });
     let mut made: Vec<Arc<Entry>> = Vec::with_capacity(parts.len() + 1);
     let mut add = |revision: i64, mutations: Vec<Mutation>| {
         let index = LogIndex(made.len() as u64 + 1);
         made.push(Arc::new(Entry { index, term: TERM, time, revision: Revision(revision), mutations }));
     };
+
     let mut last = first;
     for (revision, part) in (first..).zip(parts) {
         let puts = part.into_iter().map(|kv| Mutation::Put {
@@ -238,6 +247,7 @@ fn entries(kvs: Vec<KeyValue>, leases: &BTreeMap<i64, i64>, revision: i64, time:
         add(revision, granted.by_ref().chain(puts).collect());
         last = revision;
     }
+
     add(last, vec![Mutation::Compact { revision: Revision(last) }]);
     made
 }

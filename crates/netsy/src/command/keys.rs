@@ -118,8 +118,10 @@ fn list(location: &Location) -> anyhow::Result<()> {
     let (lines, problems) = progress::run(async |progress| {
         let bucket = location.open_read_only().await?;
         let current = current_key(&*bucket).await?.flatten();
+
         progress.begin("reading headers");
         let mut usage = usage::by_key(&*bucket, &|bytes| progress.add(bytes)).await?;
+
         let mut keys = vec![];
         let mut ids = KeyObject::list(&*bucket).await?;
         let mut problems = vec![];
@@ -131,6 +133,7 @@ fn list(location: &Location) -> anyhow::Result<()> {
             }
         }
         keys.sort_by_key(|key| key.created_at);
+
         let mut lines = format!("not encrypted: {}\n", objects(usage.remove(&None)));
         for key in keys {
             let id = key.id;
@@ -143,6 +146,7 @@ fn list(location: &Location) -> anyhow::Result<()> {
         lines.extend(missing.map(|(id, usage)| format!("data key {id} (MISSING): {}\n", objects(Some(usage)))));
         Ok((lines, problems))
     })?;
+
     say(&lines)?;
     ensure!(problems.is_empty(), problems.join("; "));
     Ok(())
@@ -170,6 +174,7 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         };
         // Leaves no unused key behind if the cluster is unreachable.
         drop(args.node.connect().await?);
+
         progress.begin("rotating");
         let key =
             retried(&*bucket, || manage::create(bucket.plain(), &location.keys, previous, args.wrap.others())).await?;
@@ -177,6 +182,7 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         let done = args.node.call_async::<SetDataKeyResponse>("SetDataKey", &request).await;
         Ok((key, done?))
     })?;
+
     let earlier =
         if done.plaintext_remains { "Plaintext" } else { "After one more snapshot, objects under earlier keys" };
     say(&format!(
@@ -197,6 +203,7 @@ fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
             "{} has no data key: check the bucket, or give every node a wrapping key",
             bucket.describe()
         );
+
         if args.drop_others
             && !force
             && let Err(error) = manage::check_nodes_keep_access(&*bucket, &location.keys).await
@@ -207,6 +214,7 @@ fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
                 error.reason
             );
         }
+
         // One key that cannot be opened must not keep the others from being rewrapped.
         let mut problems = vec![];
         for (prefix, id) in ids {
@@ -227,6 +235,7 @@ fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
                 Err(error) => problems.push(format!("cannot rewrap data key {id}{place}: {}", error.reason)),
             }
         }
+
         ensure!(problems.is_empty(), problems.join("; "));
         Ok(())
     })

@@ -56,6 +56,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
             let names = MemberNames::fetch(&args.node);
             let question = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
             let mut view: ClusterView = args.node.call("MovePrimary", &question)?;
+
             // The contacted node may not have learned of the transfer yet.
             let asked = Instant::now();
             let term = view.term;
@@ -63,6 +64,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
                 std::thread::sleep(POLL_INTERVAL);
                 view = args.node.call("Cluster", &ClusterRequest {})?;
             }
+
             say(&moved(&names.in_view(view), names.name(&question.to))?)
         }
         MemberCommand::Remove(args) => {

@@ -98,16 +98,19 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
     let quiet_ms = if args.skip_client_check { 0 } else { args.quiet_period };
     let options =
         Cutover { quiet_ms, metrics_urls: urls("--metrics-from", &args.metrics_from)?, pause_ms_max: args.max_pause };
+
     let view = status(&args.node)?;
     let migration = record(&view)?;
     if let Some(why) = migration.refusal() {
         bail!(why);
     }
+
     if args.dry_run && migration.is_pending() {
         say(&plan(&view, migration, &options))?;
         warn(&args.node);
         return dry_run(&args.node, options);
     }
+
     if view.cutover_running {
         say("A cutover is already running, with the options that started it.\n")?;
     } else if migration.is_pending() {
@@ -116,6 +119,7 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
         ensure!(args.yes || confirms("Take over from etcd?")?, "the cutover was not confirmed. Nothing was done");
         start(&args.node, Action::Cutover(options))?;
     }
+
     let view =
         wait_while(&args.node, |view| view.cutover_running || view.fence_may_remain).context(FENCE_MAY_REMAIN)?;
     let why = match view.cutover_failure.as_str() {
@@ -182,6 +186,7 @@ fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> a
     let mut reported = String::new();
     let mut reported_at = Instant::now();
     let mut well_at = Instant::now();
+
     loop {
         let (subject, line) = match status(node) {
             Ok(view) if !is_running(&view) => return Ok(view),
@@ -192,10 +197,12 @@ fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> a
             Ok(view) => (view.problem.clone(), printable::line(&view.problem).into_owned()),
             Err(error) => (error.to_string(), printable::line(&format!("{error:#}")).into_owned()),
         };
+
         ensure!(
             well_at.elapsed() < TROUBLE_TIME_MAX,
             "{line}; the cluster may still finish: see `netsy migrate status`"
         );
+
         if !line.is_empty() && (subject != reported || reported_at.elapsed() >= REPORT_INTERVAL) {
             logs::on_stderr(&line);
             reported = subject;
@@ -207,6 +214,7 @@ fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> a
 
 fn describe(view: &MigrationView) -> String {
     let Some(migration) = &view.migration else { return "This cluster does not follow etcd.\n".to_owned() };
+
     let mut out = format!("state: {}\n{}", migration.state_name(), sides(view, migration));
     let details = [
         ("step", &step(view)),
@@ -223,6 +231,7 @@ fn describe(view: &MigrationView) -> String {
     if view.fence_may_remain {
         out += &format!("{FENCE_MAY_REMAIN}\n");
     }
+
     out + match migration.state() {
         State::Copying => "Keys are served once the copy is complete.\n",
         State::Following if !view.problem.is_empty() => "Requests to netsy may fail until that problem is fixed.\n",

@@ -107,6 +107,7 @@ impl NodeArgs {
     /// Resolves the CA and the key pair separately: from the flags, or else from etcdctl's variables.
     fn tls_files_with(&self, variable: impl Fn(&str) -> Option<OsString>) -> anyhow::Result<Option<TlsFiles>> {
         let path = |name: &str| variable(name).map(PathBuf::from);
+
         let endpoints = self.endpoints();
         let is_tls = |scheme: &str| ["https", "unixs"].iter().any(|tls| scheme.eq_ignore_ascii_case(tls));
         let has_tls_scheme = endpoints.iter().filter_map(|url| url.split_once("://")).any(|(scheme, _)| is_tls(scheme));
@@ -116,6 +117,7 @@ impl NodeArgs {
         if !wants_tls && !variables_decide {
             return Ok(None);
         }
+
         let pair = match &self.cert {
             Some(cert) => (Some(cert.clone()), self.key.clone()),
             None => (path("ETCDCTL_CERT"), path("ETCDCTL_KEY")),
@@ -126,6 +128,7 @@ impl NodeArgs {
             _ => bail!("only one of ETCDCTL_CERT and ETCDCTL_KEY is set: set both, or pass --cert and --key"),
         };
         let ca = self.cacert.clone().or_else(|| path("ETCDCTL_CACERT"));
+
         let skip_variable = variable("ETCDCTL_INSECURE_SKIP_TLS_VERIFY")
             .is_some_and(|value| value.to_str().and_then(input::boolean) == Some(true));
         if self.insecure_skip_tls_verify || (skip_variable && self.cacert.is_none()) {
@@ -133,6 +136,7 @@ impl NodeArgs {
             let uses_tls = wants_tls || ca.is_some() || own.is_some();
             return Ok(uses_tls.then_some(TlsFiles { ca: None, own }));
         }
+
         ensure!(
             ca.is_some() || own.is_none(),
             "a client certificate is set without a CA: set --cacert or ETCDCTL_CACERT to the CA that signed the \

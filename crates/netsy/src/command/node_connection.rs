@@ -227,6 +227,7 @@ impl Connected {
                 anyhow::Ok(response)
             }
         });
+
         let mut grpc = tonic::client::Grpc::with_origin(service, self.origin.clone())
             .max_decoding_message_size(self.response_bytes_max);
         let codec = tonic_prost::ProstCodec::<Q, M>::default();

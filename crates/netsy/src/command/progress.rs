@@ -20,6 +20,7 @@ pub const FOLLOWING: &str = "following";
 pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow::Result<T> {
     netsy_runtime::low_priority::never_throttle();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
+
     let progress = &Progress::default();
     let (running, finished) = channel::<()>();
     let result = std::thread::scope(|scope| {
@@ -32,6 +33,7 @@ pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow:
                 if step == FOLLOWING {
                     continue;
                 }
+
                 let step = if step.is_empty() { "opening" } else { step };
                 let done = if bytes == 0 { String::new() } else { format!("{}, ", size(bytes)) };
                 let line = format!("{step}: {done}{} s", started.elapsed().as_secs());
@@ -43,9 +45,11 @@ pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow:
             }
             clear();
         });
+
         let _running = running;
         runtime.block_on(work(progress))
     });
+
     runtime.shutdown_background();
     result
 }

@@ -96,16 +96,19 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     open_files::raise_limit();
     netsy_runtime::activity::track();
     failpoint::arm_from_environment().map_err(StartError::Config)?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_keep_alive(crate::memory::IDLE_THREAD_LIFETIME)
         .on_thread_park(declare_worker)
         .enable_all()
         .build()
         .context("starting the runtime")?;
+
     let result = runtime.block_on(async {
         command.watch_certificates();
         tokio::spawn(crate::memory::release_while_idle());
         let traces = Traces::start(&launch.cluster.cluster_id, command.name())?;
+
         // A command may spawn local tasks.
         let ended = LocalSet::new().run_until(until_end(launch, command, &Process { welcome })).await;
         if let Some(traces) = traces {
@@ -113,6 +116,7 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
         }
         ended
     });
+
     // Threads that are blocked on a hung store must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result

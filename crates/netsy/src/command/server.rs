@@ -153,6 +153,7 @@ fn override_durability(
         cluster.copies_min = copies_min;
         cluster.stated_durability.copies_min = Some(copies_min);
     }
+
     if let Some(quorum) = quorum {
         ensure!(
             (-1..=100).contains(&quorum),
@@ -166,6 +167,7 @@ fn override_durability(
         cluster.quorum = quorum;
         cluster.stated_durability.quorum = Some(quorum);
     }
+
     Ok(copies_min.and_then(|_| cluster.copies_warning()))
 }
 
@@ -173,6 +175,7 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
     const ADVERTISE_PEER: &str = "--advertise-peer (NETSY_ADVERTISE_PEER)";
     let insecure = args.insecure_loopback_only;
     let tls = args.tls.load(insecure, cluster_id, node_id)?;
+
     let scheme = if insecure { "http" } else { "https" };
     let bind = |what, text, scheme| address(what, without_scheme(what, text, scheme)?, insecure);
     let client_urls =
@@ -184,6 +187,7 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
             logs::config_warning(&format!("{ADVERTISE_PEER} takes one URL: using {first:?} and ignoring {others:?}"));
         }
     }
+
     Ok(Listen {
         node_id: node_id.clone(),
         client: Some(bind("--bind-client (NETSY_BIND_CLIENT)", &args.bind_client, scheme)?),

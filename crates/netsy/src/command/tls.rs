@@ -60,6 +60,7 @@ impl TlsArgs {
         ];
         let optional =
             [("NETSY_TLS_CLIENT_CERT", &self.tls_client_cert), ("NETSY_TLS_CLIENT_KEY", &self.tls_client_key)];
+
         if insecure {
             let set: Vec<_> =
                 needed.iter().chain(&optional).filter(|(_, path)| path.is_some()).map(|(name, _)| *name).collect();
@@ -68,6 +69,7 @@ impl TlsArgs {
             }
             return Ok(None);
         }
+
         let missing: Vec<_> = needed.iter().filter(|(_, path)| path.is_none()).map(|(name, _)| *name).collect();
         let (Some(ca_cert), Some(server_cert), Some(server_key)) =
             (&self.tls_ca_cert, &self.tls_server_cert, &self.tls_server_key)
@@ -79,11 +81,13 @@ impl TlsArgs {
                 if missing.len() == 1 { "is" } else { "are" }
             );
         };
+
         let (client_cert, client_key) = match (&self.tls_client_cert, &self.tls_client_key) {
             (None, None) => (server_cert, server_key),
             (Some(cert), Some(key)) => (cert, key),
             _ => bail!("NETSY_TLS_CLIENT_CERT and NETSY_TLS_CLIENT_KEY require each other: set both or neither"),
         };
+
         Ok(Some(TlsFiles {
             ca_cert: ca_cert.clone(),
             server_cert: server_cert.clone(),

@@ -73,6 +73,7 @@ async fn fetch_member(
 ) -> anyhow::Result<TopResponse> {
     ensure!(!member.client_urls.is_empty(), "it advertises no client URL");
     let mut node = args.for_member(&member.client_urls).connect().await?;
+
     // Every node accepts the token, so one login is enough. The user did not name this URL, so check it first.
     if first.token.is_some() {
         let url = &node.endpoint;
@@ -81,6 +82,7 @@ async fn fetch_member(
         ensure!(is_member, "its client URL {url} does not lead to this cluster");
         node.token.clone_from(&first.token);
     }
+
     let table = fetch(&node).await?;
     // The URL may be that of a load balancer, or a loopback address.
     ensure!(
@@ -105,6 +107,7 @@ fn merge(tables: &[TopResponse], sort: &str, limit: usize) -> Vec<RequestLoad> {
             merged.entry(key).and_modify(|sum| sum.add_load(row)).or_insert_with(|| row.clone());
         }
     }
+
     let mut rows: Vec<RequestLoad> = merged.into_values().collect();
     rows.sort_by_key(|row| {
         Reverse(match sort {
@@ -113,6 +116,7 @@ fn merge(tables: &[TopResponse], sort: &str, limit: usize) -> Vec<RequestLoad> {
             _ => row.micros,
         })
     });
+
     for row in rows.iter().skip(limit) {
         rest.add_load(row);
     }
@@ -130,10 +134,12 @@ fn format_top(collected: &Collected, rows: &[RequestLoad]) -> String {
     for (node, error) in &collected.missing {
         out.push_str(&format!("not included: {node}: {error}\n"));
     }
+
     if rows.is_empty() {
         out.push_str("  none\n");
         return out;
     }
+
     let head = ["  TIME", "REQUESTS", "FAILED", "RECEIVED", "SENT", "METHOD", "CALLER", "PREFIX"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     for row in rows {

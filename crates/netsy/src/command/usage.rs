@@ -92,6 +92,7 @@ pub(super) fn prefix_table(usage: &UsageResponse) -> String {
     if usage.prefixes.is_empty() {
         return "  none: there are no keys\n".to_owned();
     }
+
     let mut rows = vec![["  BYTES", "LIVE", "HISTORY", "KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).to_vec()];
     for size in &usage.prefixes {
         rows.push(vec![
@@ -104,6 +105,7 @@ pub(super) fn prefix_table(usage: &UsageResponse) -> String {
         ]);
     }
     let mut out = aligned(rows);
+
     let listed: u64 = usage.prefixes.iter().map(PrefixSize::all_bytes).sum();
     let rest = usage.total.as_ref().map_or(0, PrefixSize::all_bytes).saturating_sub(listed);
     if rest > 0 {
@@ -146,6 +148,7 @@ fn to_json(usage: &UsageResponse, quotas: &Value) -> Value {
             "history_bytes": size.history_bytes,
         })
     };
+
     let total = usage.total.as_ref().map(prefix);
     let prefixes: Vec<Value> = usage.prefixes.iter().map(prefix).collect();
     let largest_keys: Vec<Value> = usage
@@ -153,6 +156,7 @@ fn to_json(usage: &UsageResponse, quotas: &Value) -> Value {
         .iter()
         .map(|size| json!({ "key": base64(&size.key), "live_bytes": size.live_bytes }))
         .collect();
+
     json!({
         "revision": usage.revision,
         "total": total,

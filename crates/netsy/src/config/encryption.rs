@@ -33,6 +33,7 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
     if is_in_file {
         r.note(KEYS, names(&settings), Source::File);
     }
+
     let mut is_required_by_variable = false;
     match from_environment() {
         Ok(added) => {
@@ -46,6 +47,7 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
         }
         Err(problem) => r.problems.push(problem.to_string()),
     }
+
     let required_in_file = r.optional_bool(REQUIRED);
     if is_required_by_variable {
         r.note(REQUIRED, "true".to_owned(), Source::Variable(REQUIRED_VARIABLES[0]));
@@ -53,6 +55,7 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
         r.note(REQUIRED, "false".to_owned(), Source::Default);
     }
     settings.required = is_required_by_variable || required_in_file == Some(true);
+
     if settings.required && settings.is_empty() && in_file.is_empty() {
         r.refuse(REQUIRED, format!("needs a wrapping key: set {KEYS} or {}", VARIABLES[0]));
     }

@@ -35,12 +35,14 @@ pub fn translate(root: &mut Value, warnings: &mut Vec<String>) {
             warnings.push(format!("{key} is a Go Netsy setting and has no effect ({hint}): remove it"));
         }
     }
+
     for key in ZERO_IS_UNSET {
         if let Some(value) = find(root, key).filter(|value| values::integer(value) == Some(0)) {
             *value = Value::Null;
             warnings.push(format!("{key} is 0, so the default applies: remove it or set a positive number"));
         }
     }
+
     for key in DURATIONS {
         if let Some(value) = find(root, key)
             && let Some(nanoseconds) = value.as_u64().filter(|number| *number >= NANOSECONDS_MIN)
@@ -49,6 +51,7 @@ pub fn translate(root: &mut Value, warnings: &mut Vec<String>) {
             warnings.push(format!("{key} {nanoseconds} is read as nanoseconds: write {value}"));
         }
     }
+
     // A negative timeout is how Go Netsy disables deregistration.
     if let Some(value) = find(root, "elector.deregistration_timeout").filter(|value| is_negative_duration(value)) {
         *value = "0s".into();

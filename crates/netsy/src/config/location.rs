@@ -25,6 +25,7 @@ pub fn previous(unexpanded: &Value, configured: &BucketConfig) -> Option<BucketC
         Some("file") => Provider::File,
         Some(_) => return None,
     };
+
     let mut previous = if provider == configured.provider { configured.clone() } else { BucketConfig::new(provider) };
     previous.key_prefix = text("key_prefix").unwrap_or_default().trim_matches('/').to_owned();
     if provider == Provider::File {
@@ -36,6 +37,7 @@ pub fn previous(unexpanded: &Value, configured: &BucketConfig) -> Option<BucketC
     if previous == *configured {
         return None;
     }
+
     previous.region = text("region");
     previous.path_style = section["path_style"].as_bool();
     previous.allow_http = section["allow_http"] == true;

@@ -162,6 +162,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
     } else if let Err(e) = netsy_api::ids::check_name("cluster id", &cluster_id) {
         r.refuse("cluster_id", e);
     }
+
     let storage = storage::read(r);
     let quorum = r.number("replication.quorum", -1, -1, 100) as i32;
     let copies_min = r.number("replication.copies_min", 2, 1, 100) as usize;
@@ -202,6 +203,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         keep_vote_on_stop: None,
         encryption: KeySettings::default(),
     };
+
     if config.watch_progress_interval < Duration::from_millis(100) {
         r.refuse("watch_progress_interval", "must be at least \"100ms\"");
     }

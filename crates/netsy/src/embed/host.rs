@@ -51,12 +51,14 @@ pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Er
         let program = Program { client: OnceLock::new(), started };
         result_of(launch::run(&launch, &listen, &program, stopped.map(drop).boxed()).await)
     });
+
     // Not in a task yet, so that dropping this future frees the ports at once.
     let client = tokio::select! {
         biased; // The poll that starts the server must also spawn the task that stops it.
         ended = &mut running => return Err(ended.err().unwrap_or_else(Error::stopped)),
         Some(client) = has_started.recv() => client,
     };
+
     tokio::spawn(async move {
         let mut reloading = JoinSet::new();
         if let Some(tls) = tls {
@@ -65,6 +67,7 @@ pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Er
         end.send_replace(Some(running.await));
     });
     let embedded = Embedded { client, ended, stop };
+
     let serving = async {
         // A failed wait means that the node is being rebuilt, or has ended.
         while embedded.client().ready().await.is_err() {

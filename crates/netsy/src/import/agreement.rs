@@ -191,6 +191,7 @@ fn choose(
     all.retain(|directory| voters.iter().any(|voter| voter.id == directory.member_id));
     let missing = voters.iter().filter(|voter| all.iter().all(|directory| directory.member_id != voter.id));
     let missing: Vec<_> = missing.map(|voter| format!("{:?} ({})", voter.name, voter.peer_urls.join(","))).collect();
+
     if all.iter().all(|directory| directory.restored) {
         if all.iter().any(|directory| directory.contents != own.contents) {
             return Err(ImportError::SnapshotsDiffer);
@@ -202,6 +203,7 @@ fn choose(
         let missing = missing.join(" or ");
         return Ok(Choice::Waiting(format!("waiting for a majority to start from the restored snapshot: {missing}")));
     }
+
     if !missing.is_empty() {
         return Ok(Choice::Waiting(format!(
             "waiting for {} to start on etcd's data directory, with the same NETSY_STORAGE_URL. If a member is gone, \
@@ -209,9 +211,11 @@ fn choose(
             missing.join(" and ")
         )));
     }
+
     all.sort_by_key(|directory| {
         (outvoted.contains(&directory.member_id), std::cmp::Reverse(directory.applied), directory.member_id)
     });
+
     // etcd acknowledges an entry only once it is in the WALs of a majority.
     let ends = all.iter().map(|directory| directory.last_pending.max(directory.applied));
     let ahead = ends.filter(|end| *end > all[0].applied);
@@ -219,6 +223,7 @@ fn choose(
         let pending = ahead.max().unwrap_or_default();
         return Err(ImportError::BehindWal { pending, applied: all[0].applied });
     }
+
     Ok(if all[0].member_id == own.member_id { Choice::Own(all) } else { Choice::Other })
 }
 

@@ -40,6 +40,7 @@ pub async fn begin(
 /// Copies and deletes the other objects, if the lock names an archive.
 pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> Result<()> {
     let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
+
     let mut objects = vec![];
     for name in layout::OF_CLUSTER {
         if name.ends_with('/') {
@@ -48,6 +49,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
             objects.push(name.to_owned())
         }
     }
+
     if !is_complete {
         hold::point("import.claimed").await;
         progress.begin("copying the earlier cluster");
@@ -59,11 +61,13 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
         lock.set_archive(Some(Archive { prefix: prefix.clone(), is_complete: true })).await?;
     }
     hold::point("import.copied").await;
+
     progress.begin("deleting the earlier cluster");
     // While a registration remains, `netsy restore` refuses the prefix.
     let (registrations, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|key| key.starts_with(layout::NODES));
     delete_all(&**bucket, &others).await?;
     delete_all(&**bucket, &registrations).await?;
+
     tracing::warn!(
         event = "cluster_replaced",
         earlier = format!("{}/{prefix}", bucket.describe()),

@@ -164,6 +164,7 @@ impl Import<'_> {
         if own.last_pending != 0 && directory.voters.iter().all(|voter| voter.id != own.member_id) {
             return Err(ImportError::OwnMemberUnlisted { data_dir: data_dir.into() });
         }
+
         let founders = Founders { members: directory.voters.clone(), own: own.member_id };
         let peer_urls = self.host.peer_urls(&founders).map_err(ImportError::Host)?;
         if !self.is_store_shared && founders.members.len() != 1 {
@@ -171,17 +172,21 @@ impl Import<'_> {
         }
         self.host.check_etcd_stopped(&founders).await.map_err(ImportError::Host)?;
         probe::probe_conditions(&*self.buckets.data).await.map_err(StartError::from)?;
+
         let mut reports = Reports::open(self.buckets.data.clone(), ImportReport::new(own.clone(), nonce()?)).await?;
         // Restored directories are compared by their contents.
         if !own.restored && directory.voters.len() > 1 {
             reports.compare_with(directory.hasher.clone());
         }
+
         // With a database of its own, a member can only confirm that etcd's directory was imported.
         let may_import = !is_imported && (own.restored || !has_data);
         let record = self.find_or_import(directory, &founders, &peer_urls, &mut reports, may_import, progress).await?;
+
         // The imported directory may list other members than this one's. A member that it lacks must not join.
         let founders = Founders { members: record.members.clone(), ..founders };
         self.host.peer_urls(&founders).map_err(ImportError::Host)?;
+
         let report = reports.join(record.id).await?;
         if has_data {
             marker::retire_database(data_dir, &record)?;
@@ -206,6 +211,7 @@ impl Import<'_> {
             if let Verdict::Join(record) = self.judge(reports, may_import).await? {
                 return Ok(record);
             }
+
             let choice = reports.choose(&directory.voters).await?;
             match (contender.poll(matches!(choice, Choice::Own(_))).await?, choice) {
                 (Turn::Mine(lock), Choice::Own(sources)) => {
@@ -225,6 +231,7 @@ impl Import<'_> {
                 }
                 _ => self.host.waiting("another member has to import its data directory".to_owned()),
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -255,12 +262,14 @@ impl Import<'_> {
     async fn judge(&self, reports: &Reports, may_import: bool) -> Result<Verdict> {
         let own = reports.directory();
         let store = self.buckets.data.describe();
+
         // Before the prefix is read, because a member that responds may have just replaced the cluster.
         let running = if own.restored {
             netsy_node::refusal_if_running(self.buckets, Some(self.dialing_tls)).await?
         } else {
             None
         };
+
         let prefix = self.read_prefix().await?;
         if let Prefix::Cluster { record: Some(record), has_run, .. } = &prefix {
             match reports.relation(record) {
@@ -270,6 +279,7 @@ impl Import<'_> {
                 Relation::SameSnapshot | Relation::Unrelated => {}
             }
         }
+
         if !may_import && fence::is_raised(self.data_dir) {
             return Err(ImportError::Replaced { data_dir: self.data_dir.into(), store });
         }

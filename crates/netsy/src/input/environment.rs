@@ -38,6 +38,7 @@ pub unsafe fn normalize_environment(
 ) -> anyhow::Result<()> {
     let command = arguments.iter().take(2).fold(cli, |parent, word| parent.find_subcommand(word).unwrap_or(parent));
     let used = variables_of(command);
+
     for (name, value) in variables().filter(|(name, _)| PREFIXES.iter().any(|prefix| name.starts_with(prefix))) {
         let is_used = used.contains(name.as_str());
         let normalized = if is_used { normalize(&name, &value, warnings)? } else { trim(&value) };
@@ -52,6 +53,7 @@ pub unsafe fn normalize_environment(
             unsafe { env::set_var(&name, normalized) };
         }
     }
+
     let known = &variables_of(cli) | &MIGRATION_VARIABLES.into();
     warnings.extend(variables().filter_map(|(name, value)| {
         let problem = problem(&name, &value, command, &known)?;
@@ -76,6 +78,7 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
     if MIGRATION_VARIABLES.contains(&name) {
         return (command.get_name() == "follow").then(|| "has no effect on this command: the nodes read it".to_owned());
     }
+
     if known.contains(name) {
         let unused = command.get_name() == "dev"
             && name.starts_with("NETSY_")
@@ -83,12 +86,14 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
             && !variables_of(command).contains(name);
         return unused.then(|| "has no effect on `netsy dev`: use its flags, or `netsy server`".to_owned());
     }
+
     if is_for_tests(name)
         || matches!(name, "NETSY_ENCRYPTION_KEYS" | "NETSY_ENCRYPTION_REQUIRED")
         || is_service_link(name, value)
     {
         return None;
     }
+
     let problem = match name {
         _ if GO_BOOLEANS.contains(&name) => {
             boolean(value).is_none().then(|| format!("{value:?} is ignored: set it to true or false"))?
@@ -124,6 +129,7 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
         }
         _ => return None,
     };
+
     configures_node.then_some(problem)
 }
 

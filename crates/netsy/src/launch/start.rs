@@ -44,6 +44,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
     // Bind before the node joins the cluster, so that a port conflict fails without side effects.
     let sockets = Sockets::listen(&launch.endpoints)?;
     let (buckets, sqlite_vfs) = host.open_storage(launch).await?;
+
     let (probes, probed) = watch::channel(OPENING.to_owned());
     let status = StartStatus { probes, obstacle: watch::Sender::new(None) };
     let opening = async {
@@ -61,6 +62,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
             () = host.while_opening(&status) => unreachable!("it never returns"),
         }
     });
+
     let ((opened, peers), sockets) = match tokio::time::timeout(PROBES_AFTER, &mut opening).await {
         Ok(opened) => (opened?, sockets),
         // A program can abandon the start at any time, and no task may hold its ports then.
@@ -70,6 +72,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
             (opening.await?, starting.resume().await?)
         }
     };
+
     if opened.is_registered() {
         record_bucket(&launch.data_dir, &buckets.data.describe());
     } else {

@@ -103,6 +103,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
 fn check_freshness(args: &BackupArgs, source: &Timeline, freshness: Freshness) -> anyhow::Result<()> {
     let is_stale = |time| source.age_of(time) > args.stale_after.unwrap_or(freshness::STALE_AFTER);
     let tolerance = args.tolerance();
+
     let warning = match freshness {
         Freshness::UnusedSince(time) => {
             let unused = freshness::unused(&source.name(), time);
@@ -128,6 +129,7 @@ fn check_freshness(args: &BackupArgs, source: &Timeline, freshness: Freshness) -
         }
         _ => return Ok(()),
     };
+
     logs::on_stderr(&format!("warning: {warning}"));
     Ok(())
 }

@@ -34,6 +34,7 @@ pub fn run(
     progress::run(async |progress| {
         let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
+
         let status = watch::Sender::new(Status::new());
         let reporter =
             Reporter { status, failure_reported_at: Cell::new(None), is_stale: Cell::new(false), tolerance, progress };
@@ -42,6 +43,7 @@ pub fn run(
             note(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
             tokio::spawn(follow_metrics::serve(listener, reporter.status.subscribe()));
         }
+
         let follow = async {
             let source = reporter.open(async || source.open_read_only().await).await?;
             // A backup that has to be started again gets the retention that it had.
@@ -49,6 +51,7 @@ pub fn run(
             loop {
                 let bucket = reporter.open(async || target.open_writable().await).await?;
                 let name = bucket.describe();
+
                 let report = |event: Followed| {
                     if let Followed::CaughtUp(done) = &event {
                         retention.set(Some(done.retention));
@@ -63,11 +66,13 @@ pub fn run(
                 reporter.failed(&format!("{name}: the backup is no longer restorable: its directory was deleted"));
             }
         };
+
         tokio::select! {
             failed = follow => return failed.map(|never| match never {}),
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+
         note("stopped");
         Ok(())
     })

@@ -83,6 +83,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let NewCluster { loaded, is_named, has_file } = args.cluster.load_target(args.to.as_deref())?;
     let wanted = Wanted::of(&loaded);
     let config = location::prepared(loaded)?;
+
     let mut origin = origin(&args)?;
     let mut target = Location::new(config.storage.clone(), config.encryption.clone());
     if !has_file && let Some(member) = location::member() {
@@ -98,6 +99,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     if args.decrypt {
         target.keys = KeySettings::default();
     }
+
     ensure!(
         !args.skip_hash_check || matches!(origin, Origin::EtcdFile(_)),
         "--skip-hash-check applies only to an etcd database file: leave it out"
@@ -112,6 +114,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             "{flag} applies only to a bucket or backup: leave it out"
         );
     }
+
     let settings = ClusterSettings {
         cluster_id: config.cluster_id.clone(),
         quorum: config.quorum,
@@ -123,23 +126,28 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             Origin::RunningEtcd(node) => RunningSource::read(node).await?,
             _ => RunningSource::default(),
         };
+
         if target.keys.is_empty() && !args.decrypt {
             check_plaintext_is_intended(&origin, &running).await?;
         }
+
         let bucket = target.open_existing().await?;
         let target_keys = &target.keys;
         let name = bucket.describe();
         let target = Target::open(bucket, settings).await?;
         let source = open(origin, &args, progress).await?;
         source.check_point(args.at)?;
+
         let target = if is_named { target } else { target.named_after(&source) };
         let target = if args.without_auth { target.allowing_no_auth() } else { target };
         let inherited = source.replication().or(running.replication);
         let replication = wanted.inheriting(inherited);
         let target = target.with_replication(replication);
         let cluster_id = target.cluster_id().to_owned();
+
         let restored = target.restore(&source, options, progress).await?;
         warn_if_renamed(&source, &cluster_id);
+
         let mut when = format!("That revision is from {}.\n", utc(restored.source.time));
         match &source {
             Source::Bucket(timeline) => {
@@ -159,11 +167,14 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         if !wrapping_keys.is_empty() {
             when += &format!("It is encrypted: the nodes need the wrapping key {}.\n", wrapping_keys.join(" or "));
         }
+
         Ok((restored, name, when, cluster_id))
     })?;
+
     for warning in warnings(&restored, config.db_bytes_max) {
         logs::on_stderr(&format!("warning: {warning}"));
     }
+
     let keys = count(restored.keys, "key");
     let leases = count(restored.leases, "lease");
     let Restored { source, revision, .. } = restored;
@@ -256,12 +267,14 @@ pub fn warnings(restored: &Restored, db_bytes_max: u64) -> Vec<String> {
 fn origin(args: &RestoreArgs) -> anyhow::Result<Origin> {
     let from = &args.from;
     let etcd = args.etcd.with_endpoints(from).context("--endpoints is not used here: pass etcd's URL as --from")?;
+
     let scheme = from.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
     if scheme.is_some_and(|scheme| ENDPOINT_SCHEMES.contains(&scheme.as_str())) {
         ensure!(!from.contains('@'), "the URL in --from has a user name: pass --user instead");
         ensure!(args.at == Point::Latest, "only a netsy bucket or backup has earlier points: leave out --at");
         return Ok(Origin::RunningEtcd(Box::new(etcd)));
     }
+
     if let Some(path) = location::local_path(from) {
         let remedy =
             || format!("--from {from:?}: name an existing file or directory, a bucket's URL, or http://HOST:PORT");
@@ -270,6 +283,7 @@ fn origin(args: &RestoreArgs) -> anyhow::Result<Origin> {
             metadata.is_file() || metadata.is_dir(),
             "--from {from:?} is a pipe or device: save it to a file first"
         );
+
         if metadata.is_file() && !is_cluster_file(path).with_context(remedy)? {
             return Ok(Origin::EtcdFile(File::open(path).with_context(remedy)?));
         }
@@ -283,6 +297,7 @@ fn origin(args: &RestoreArgs) -> anyhow::Result<Origin> {
             );
         }
     }
+
     Ok(Origin::Bucket(Box::new(location::parse(from)?)))
 }
 

@@ -32,6 +32,7 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         Err(error) if location.keys.is_empty() && is_refusal(&error) => return verify_without_keys(&location, error),
         replayed => replayed?,
     };
+
     let name = timeline.name();
     let cluster = timeline.cluster_id();
     for range in &verified.ranges {
@@ -43,6 +44,7 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     if let Some(moved) = freshness::moved(&timeline) {
         logs::on_stderr(&format!("warning: {moved}"));
     }
+
     // A data key that is stored intact, but not for these wrapping keys, is no damage.
     let is_unopened = |found: &&ReadError| matches!(found, ReadError::Store(error) if error.op == "unwrap");
     let (unopened, damage): (Vec<&ReadError>, Vec<&ReadError>) = verified.damage.iter().partition(is_unopened);
@@ -52,6 +54,7 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     for damage in &damage {
         logs::on_stderr(&format!("damaged: {damage}"));
     }
+
     match verified.keys {
         Some(keys) if damage.is_empty() => {
             let state = if unopened.is_empty() { "is intact" } else { "restores only the points above" };

@@ -81,6 +81,7 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
         }
         None => Value::Null,
     };
+
     let mut lines = cluster.before_flags.clone();
     for line in &mut lines {
         // The URL and etcd's defaults were merged into the file's settings.
@@ -93,6 +94,7 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
                 _ => Source::Default,
             };
         }
+
         let Some((value, set_by)) = after_flags(&cluster.config, &line.key) else { continue };
         match set_by.iter().copied().find(|flag| flags.is_set(flag.trim_start_matches('-'))) {
             Some(flag) if value != line.value || line.source == Source::Default => line.source = Source::Variable(flag),
@@ -100,6 +102,7 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
         }
         line.value = value;
     }
+
     if let Some(revisions) = cluster.revisions_kept {
         let source = Source::Variable("--auto-compaction-retention");
         lines.push(Effective { key: "revisions kept by compaction".to_owned(), value: revisions.to_string(), source });

@@ -48,17 +48,20 @@ impl Cluster {
         let states_copies_min = !settings["replication"]["copies_min"].is_null();
         let has_explicit_timing =
             !settings["heartbeat_interval"].is_null() || !settings["elector"]["degradation_count"].is_null();
+
         let names_a_store = ["bucket_name", "path", "provider"].iter().any(|key| !settings["storage"][key].is_null());
         let uses_local_store = sources.storage_url.is_none() && !names_a_store;
         if uses_local_store {
             fill(&mut settings, json!({ "storage": local_location(member)? }));
         }
         fill(&mut settings, defaults(flags, member));
+
         let mut loaded = sources.load(&settings)?;
         if !states_copies_min {
             loaded.config.stated_durability.copies_min = None;
         }
         warnings.extend(loaded.warnings);
+
         let mut cluster = Self {
             config: loaded.config,
             before_flags: loaded.effective,
@@ -78,6 +81,7 @@ impl Cluster {
             None | Some(0) => {}
             Some(bytes) => config.db_bytes_max = u64::try_from(bytes).unwrap_or(u64::MAX).min(QUOTA_BYTES_MAX),
         }
+
         if let Some(bytes) = flags.number("max-request-bytes", 1..=i64::MAX)? {
             if bytes > REQUEST_BYTES_MAX {
                 warnings
@@ -85,6 +89,7 @@ impl Cluster {
             }
             config.request_bytes_max = bytes.min(REQUEST_BYTES_MAX) as usize;
         }
+
         match flags.number("max-txn-ops", 0..=u32::MAX.into())? {
             Some(0) => {
                 warnings.push(format!("--max-txn-ops 0 would refuse every transaction: using {}", config.txn_ops_max))
@@ -92,10 +97,12 @@ impl Cluster {
             Some(operations) => config.txn_ops_max = operations as usize,
             None => {}
         }
+
         if let Some(interval) = flags.duration("watch-progress-notify-interval").filter(|interval| !interval.is_zero())
         {
             config.watch_progress_interval = interval.max(WATCH_PROGRESS_INTERVAL_MIN);
         }
+
         // etcd logs a request that exceeds either.
         let thresholds = ["warning-unary-request-duration", "warning-apply-duration"].map(|name| flags.duration(name));
         if let Some(threshold) = thresholds.into_iter().flatten().filter(|threshold| !threshold.is_zero()).min() {
@@ -117,12 +124,14 @@ impl Cluster {
                 used
             }))
         };
+
         let heartbeat = millis("heartbeat-interval", HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX / 2)?;
         let timeout = millis("election-timeout", 2 * HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX)?;
         let heartbeat = heartbeat.or((!is_configured).then_some(HEARTBEAT_MS));
         if heartbeat.is_none() && timeout.is_none() {
             return Ok(());
         }
+
         let keys = &mut self.config.keys;
         let configured = keys.heartbeat_interval.as_millis() as u64;
         let timeout = timeout.unwrap_or(configured * u64::from(keys.degradation_count));
@@ -140,6 +149,7 @@ impl Cluster {
             Some(other) => bail!("--auto-compaction-mode {other:?} is unknown: use periodic or revision"),
         };
         let Some(text) = flags.text("auto-compaction-retention") else { return Ok(()) };
+
         let retention = match text.parse::<u64>() {
             Ok(revisions) if by_revision => {
                 self.revisions_kept = i64::try_from(revisions).ok().filter(|kept| *kept > 0);
@@ -159,6 +169,7 @@ impl Cluster {
             Err(_) => values::duration(text),
         };
         let retention = retention.map_err(|e| anyhow!("--auto-compaction-retention: {e}"))?;
+
         self.config.compaction_retention = retention;
         self.config.compaction_interval = retention.min(COMPACTION_INTERVAL_MAX);
         Ok(())

@@ -33,6 +33,7 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
                 continue;
             }
         };
+
         for (inner, value) in entries(value).with_context(|| key.to_owned())? {
             let path = format!("{key}.{inner}");
             let is_security = key.ends_with("-transport-security");
@@ -40,6 +41,7 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
             warnings.extend(unknown.map(|nearest| unknown_key(&path, nearest)));
         }
     }
+
     if flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") {
         // etcd refuses this only on the command line.
         warnings.push(format!("advertise-client-urls is not set, so the member list shows {CLIENT_URL}: set it"));
@@ -71,6 +73,7 @@ fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow
     if name == "skip-client-san-verification" {
         return Ok(None);
     }
+
     let Some(flag) = catalog::find(name) else {
         let is_off = matches!(value, Node::Null) || matches!(value.as_scalar(), Some("" | "false"));
         ensure!(
@@ -80,6 +83,7 @@ fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow
         );
         return Ok(Some(catalog::nearest(name)));
     };
+
     let text = match value {
         Node::Null => return Ok(None),
         Node::Scalar(text) if text.is_empty() => return Ok(None),

@@ -48,12 +48,14 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Request> {
     if let Some(command) = arguments.first().filter(|word| ["grpc-proxy", "gateway"].contains(&word.as_str())) {
         bail!("netsy has no `etcd {command}`: keep etcd's own binary or image for it, and give it netsy's client URLs");
     }
+
     let mut flags = Flags::default();
     let mut arguments = arguments.iter().map(|argument| input::trim(argument));
     while let Some(argument) = arguments.next() {
         if argument == "--" && arguments.len() == 0 {
             break;
         }
+
         let Some(rest) = argument.strip_prefix("--").or(argument.strip_prefix('-')) else {
             bail!("{argument:?} is not a flag: write --NAME=VALUE, and a boolean as --NAME or --NAME=false");
         };
@@ -61,6 +63,7 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Request> {
         if matches!(name, "h" | "help") {
             return Ok(Request::Help);
         }
+
         let flag = catalog::find(name).with_context(|| {
             format!("unknown flag --{name}: the nearest known one is --{}; see --help", catalog::nearest(name))
         })?;

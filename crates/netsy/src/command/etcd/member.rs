@@ -45,11 +45,13 @@ impl Member {
             flags.is_set("advertise-client-urls") || !flags.is_set("listen-client-urls"),
             "--listen-client-urls is set and --advertise-client-urls is not: set it to the URLs that clients use"
         );
+
         let advertise_peer = urls(flags, "initial-advertise-peer-urls", Some(PEER_URL))?;
         let initial_cluster = match initial_cluster(flags)? {
             members if members.is_empty() => vec![(name.clone(), advertise_peer.clone())],
             members => members,
         };
+
         Ok(Self {
             data_dir: flags.path("data-dir").unwrap_or_else(|| format!("{name}.etcd").into()),
             wal_dir: flags.path("wal-dir"),
@@ -83,6 +85,7 @@ impl Member {
                 // Some versions of etcd do not store it. The member records its name when it starts.
                 name = format!("{:x}", member.id.0);
             }
+
             if member.id == own {
                 // etcd never uses the URL of a lone member, so the list often has an old one.
                 if members.len() == 1 && self.sets_advertise_peer {
@@ -93,6 +96,7 @@ impl Member {
             }
             founder.initial_cluster.push((name, urls));
         }
+
         ensure!(
             members.iter().any(|member| member.id == own),
             "{} belongs to the etcd member {:x}, which is a learner or was removed: start the voting members first, then \

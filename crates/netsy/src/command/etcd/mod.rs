@@ -115,6 +115,7 @@ fn check_unsupported(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Resul
     if let Some(mode) = flags.text("proxy").filter(|mode| *mode != "off") {
         bail!("--proxy {mode:?} is not supported: connect clients to the members, or run etcd's own grpc-proxy");
     }
+
     if flags.is_true("enable-v2") {
         warnings.push("--enable-v2 has no effect: only the v3 API is served, so move v2 clients to it".to_owned());
     }

@@ -94,6 +94,7 @@ impl Mode for EtcdMode {
         let mut has_data = self.has_data().await?;
         let imported = self.import(buckets, status, has_data).await?;
         let member = imported.as_ref().unwrap_or(&self.member);
+
         if imported.is_some() {
             // The import may have quarantined the database.
             has_data = has_data && self.has_data().await?;
@@ -102,14 +103,17 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
+
         let mut settings = self.settings(launch, member, has_data, imported.is_some())?;
         if imported.is_none() {
             netsy_node::ask_members(&settings, buckets, false).await.map_err(StartFailure::into_error)?;
         }
+
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
         let peers = endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption)?;
         // Last, so that a start that is refused leaves the directory to etcd.
         crate::import::raise_fence(&member.data_dir)?;
+
         settings.has_asked_members = true;
         settings.peer_tls = Some(peers.tls.clone());
         Ok(Prepared { settings, peers: Some(peers) })

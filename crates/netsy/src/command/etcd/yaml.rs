@@ -58,6 +58,7 @@ fn merged(items: Vec<Node>, budget: &mut usize) -> anyhow::Result<Vec<Node>> {
     if !pairs.iter().any(|[key, _]| key.as_scalar() == Some(MERGE_KEY)) {
         return Ok(items);
     }
+
     let mut result = BTreeMap::new();
     let mut written = BTreeSet::new();
     for pair @ [key, value] in pairs {
@@ -74,12 +75,14 @@ fn merged(items: Vec<Node>, budget: &mut usize) -> anyhow::Result<Vec<Node>> {
             Node::List(sources) => sources,
             source => std::slice::from_ref(source),
         };
+
         for source in sources.iter().rev() {
             let Node::Map(source) = source else { bail!("{MERGE_KEY} takes a mapping or a list of mappings") };
             *budget = budget.checked_sub(1 + source.len() / 2).context("merges too many keys: write the values out")?;
             result.extend(source.as_chunks::<2>().0.iter().map(|pair| (pair[0].as_scalar(), pair)));
         }
     }
+
     Ok(result.into_values().flatten().cloned().collect())
 }
 
@@ -116,6 +119,7 @@ fn tree(text: &str) -> anyhow::Result<Node> {
     let mut anchors = HashMap::new();
     // The collections that are open, each with its anchor and the depth of its deepest item. The outermost holds the documents.
     let mut open: Vec<(usize, Vec<Node>, usize)> = vec![(0, vec![], 0)];
+
     loop {
         let (event, _) = parser.next_token()?;
         let (anchor, node, depth) = match event {
@@ -142,6 +146,7 @@ fn tree(text: &str) -> anyhow::Result<Node> {
             }
             _ => continue,
         };
+
         if anchor != 0 {
             anchors.insert(anchor, (node.clone(), depth));
         }
@@ -149,6 +154,7 @@ fn tree(text: &str) -> anyhow::Result<Node> {
         items.push(node);
         *deepest = depth.max(*deepest);
     }
+
     let mut documents = open.into_iter().flat_map(|(_, nodes, _)| nodes).filter(|node| !matches!(node, Node::Null));
     let first = documents.next().unwrap_or(Node::Null);
     ensure!(documents.next().is_none(), "has several YAML documents: keep one");

@@ -88,17 +88,20 @@ fn line(change: &Change, [old, new]: &[Values; 2], args: &DiffArgs) -> io::Resul
     };
     let before = change.before.map(|version| load(&version, old)).transpose()?;
     let after = change.after.map(|version| load(&version, new)).transpose()?;
+
     let (mark, kind) = match (&before, &after) {
         (None, _) => ('+', "added"),
         (_, None) => ('-', "deleted"),
         _ => ('~', "modified"),
     };
+
     if args.json {
         let [before, after] = [before, after].map(|kv| kv.as_ref().map(|kv| args.view.json(kv)));
         return Ok(
             json!({ "change": kind, "key": output::base64(&change.key), "before": before, "after": after }).to_string()
         );
     }
+
     let key = &change.key[..];
     let manager =
         after.as_ref().and_then(|new| netsy_undo::manager(before.as_ref().map(|kv| &kv.value[..]), &new.value));

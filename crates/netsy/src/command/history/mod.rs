@@ -58,6 +58,7 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
         args.name.as_ref().is_none_or(|name| !name.is_empty()),
         "the key is empty: name one key, or pass --prefix for many"
     );
+
     let source = args.source.find()?;
     output::unless_closed(progress::run(async |progress| {
         let timeline = source.open(progress).await?;
@@ -67,6 +68,7 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
         } else {
             list_changes(args, &timeline, &subject).await?
         };
+
         if listed == 0 {
             source::warn_of_unmatched(&timeline, Point::Latest, &subject.named_scopes()).await?;
         }
@@ -74,6 +76,7 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
         if let Some(range) = ranges.last() {
             freshness::warn_if_behind(&timeline, range.last);
         }
+
         let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
         let listed = output::count(listed, if args.deleted { "deletion" } else { "change" });
         let name = subject::name(&subject);

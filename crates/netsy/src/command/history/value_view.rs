@@ -83,6 +83,7 @@ impl ChangeViewArgs {
         let is_expanded = self.view.decoder.is_some() || io::stdout().is_terminal();
         let hide = before.into_iter().chain(after).any(|value| self.view.secrets.hides(key, value));
         let is_whole = |value: &[u8]| value.len() <= output::PRINTED_BYTES_MAX && Object::of(value).is_none();
+
         let (mut found, is_legible) = match (before, after) {
             _ if self.view.decoder.is_some() && !hide => {
                 let decoded = |value: Option<&[u8]>| value.map_or(Ok(vec![]), |value| self.view.decoded(key, value));
@@ -96,6 +97,7 @@ impl ChangeViewArgs {
         if found.is_empty() || (is_legible && (!is_expanded || found[0].place.is_empty())) {
             return Ok(String::new());
         }
+
         let folded = found.extract_if(.., |difference| difference.is_minor && !self.all_fields).count();
         let mut lines: Vec<String> = found.iter().take(DIFFERENCES_MAX).map(line).collect();
         if found.len() > DIFFERENCES_MAX {
@@ -104,6 +106,7 @@ impl ChangeViewArgs {
         if folded > 0 {
             lines.push(format!("({} of status or bookkeeping: pass --all-fields)", output::count(folded, "field")));
         }
+
         Ok(if is_expanded { format!("\n    {}", lines.join("\n    ")) } else { format!("  | {}", lines.join(" | ")) })
     }
 }

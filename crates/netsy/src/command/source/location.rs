@@ -223,6 +223,7 @@ pub fn local_path(location: &str) -> Option<&Path> {
 pub fn parse(location: &str) -> anyhow::Result<Location> {
     let location = input::trim(location);
     input::refuse_comment("the location", location)?;
+
     match local_path(location) {
         Some(path) if path.as_os_str().is_empty() => bail!("the location is empty: {FORMS}"),
         Some(path) if path.is_file() => return cluster_file(path),
@@ -238,11 +239,13 @@ pub fn parse(location: &str) -> anyhow::Result<Location> {
         }
         None => {}
     }
+
     // The URL is not echoed, since it may hold a secret.
     ensure!(
         !location.contains(['@', '?', '#']),
         "the URL has a user name, query or fragment: set credentials in the provider's variables, and {FORMS}"
     );
+
     let (scheme, rest) = location.split_once("://").unwrap_or_default();
     let Some(provider) = config::cloud_provider(scheme) else { bail!("{location:?} is not a storage URL: {FORMS}") };
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));

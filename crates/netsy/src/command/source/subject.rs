@@ -30,6 +30,7 @@ impl SubjectArgs {
         for name in &self.namespace {
             ensure!(!name.is_empty() && !name.contains('/'), "--namespace {name:?} is not a name: write one like shop");
         }
+
         let mut subject = Subject::new(Selection { scopes: vec![], excluded: selection.excluded }, layout.clone());
         let mut is_qualifier = false;
         for scope in selection.scopes {
@@ -37,6 +38,7 @@ impl SubjectArgs {
                 subject.selection.scopes.push(scope);
                 continue;
             };
+
             let keys: Vec<Vec<u8>> = self.namespace.iter().filter_map(|name| layout.key_in(name, word)).collect();
             match &keys[..] {
                 [] => match layout.find_key(timeline, word).await? {
@@ -52,6 +54,7 @@ impl SubjectArgs {
             }
             is_qualifier |= !keys.is_empty();
         }
+
         if !is_qualifier {
             subject.namespaces.extend(self.namespace.iter().cloned());
         }

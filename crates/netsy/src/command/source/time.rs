@@ -164,10 +164,12 @@ impl Words {
         if let Some((hours, _)) = ZONES.iter().find(|(_, names)| names.contains(&word)) {
             return set(&mut self.zone, hours * 3600);
         }
+
         if let (clock, Some(is_afternoon)) = split_meridiem(word) {
             set(&mut self.is_afternoon, is_afternoon)?;
             return if clock.is_empty() { Some(()) } else { set(&mut self.time, parse_clock(clock)?) };
         }
+
         match word.as_bytes() {
             // Go prints the zone's name after the offset, which decides.
             letters if self.offset.is_some() && letters.iter().all(u8::is_ascii_alphabetic) => set(&mut self.zone, 0),

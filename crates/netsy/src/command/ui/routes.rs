@@ -127,6 +127,7 @@ impl History {
         let offset = query.offset()?;
         let at = self.index.moment(query.point()?)?;
         let branches = self.index.branches(prefix, at.revision)?;
+
         let parent_length = prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
         let mut rows: Vec<Value> = vec![];
         for branch in branches.iter().skip(offset).take(ROWS_PER_PAGE) {
@@ -140,12 +141,14 @@ impl History {
                 "absent": branch.absent,
             }));
         }
+
         let mut path: Vec<Value> = vec![];
         let mut end = 0_usize;
         for part in prefix.split_inclusive(|byte| *byte == b'/').take(PATH_PARTS_MAX) {
             end += part.len();
             path.push(json!({ "id": query::encode(&prefix[..end]), "text": shown(part) }));
         }
+
         let bytes: usize = branches.iter().map(|branch| branch.bytes).sum();
         let keys: usize = branches.iter().map(|branch| branch.keys).sum();
         Ok(json!({

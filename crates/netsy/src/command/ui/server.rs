@@ -132,6 +132,7 @@ async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
     if !is_loopback(host) {
         return Ok(refusal(StatusCode::FORBIDDEN, "the Host is not loopback: open the address that netsy ui printed"));
     }
+
     let method = request.method.as_str();
     let path = request.uri.path();
     let file = match path {
@@ -143,14 +144,17 @@ async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
     if method != "GET" && (method, path) != ("POST", "/api/reload") {
         return Ok(refusal(StatusCode::METHOD_NOT_ALLOWED, "netsy ui is read-only: use GET"));
     }
+
     // These hold no data, and the browser requests them before the page can send the token.
     if let Some((content_type, text)) = file {
         return Ok(reply(StatusCode::OK, content_type, text.to_owned()));
     }
+
     if !site.has_token(&request) {
         let message = "the token is missing or wrong: open the whole address that netsy ui printed";
         return Ok(refusal(StatusCode::UNAUTHORIZED, message));
     }
+
     if path == "/api/status" {
         return Ok(json_reply(StatusCode::OK, &site.status()));
     }
@@ -158,6 +162,7 @@ async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
         site.request_reload(request.uri.query() == Some("older"));
         return Ok(json_reply(StatusCode::OK, &json!({})));
     }
+
     let permits = if path == "/api/plan" { site.plans.clone() } else { site.queries.clone() };
     let uri = request.uri.clone();
     // The task keeps the permit, because it outlives a request that the browser abandons.
@@ -177,6 +182,7 @@ fn run_query(site: &Site, path: &str, parameters: &str) -> Reply {
         Ok(query) => query,
         Err(error) => return refusal(StatusCode::BAD_REQUEST, &error.to_string()),
     };
+
     let result: anyhow::Result<Value> = match path {
         "/api/deletions" => history.deletions(&query),
         "/api/search" => history.search(&query),
@@ -188,6 +194,7 @@ fn run_query(site: &Site, path: &str, parameters: &str) -> Reply {
         "/api/plan" => history.plan(&query, &site.planning),
         _ => return refusal(StatusCode::NOT_FOUND, "there is no such route"),
     };
+
     match result {
         Ok(value) => json_reply(StatusCode::OK, &value),
         Err(error) if error.is::<std::io::Error>() => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),

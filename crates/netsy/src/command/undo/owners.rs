@@ -39,6 +39,7 @@ async fn attach(
     let (Written::At(created), Some(original)) = (&results[index], step.put(&prepared.values)?) else {
         return Ok(results[index].clone());
     };
+
     let failed = |reason: &str| anyhow::Ok(Written::Failed(format!("it is back without its owners, because {reason}")));
     for owner in owners {
         let is_back = match (&results[*owner], current(node, &steps[*owner].key).await?) {
@@ -49,6 +50,7 @@ async fn attach(
             return failed("Kubernetes would delete it while one of them is missing");
         }
     }
+
     for _ in 0..ATTEMPTS_MAX {
         let Some(kv) = current(node, &step.key).await?.filter(|kv| kv.create_revision <= created.0) else {
             return Ok(Written::Changed);
@@ -56,6 +58,7 @@ async fn attach(
         if Object::of(&kv.value).is_some_and(|object| !object.owners.is_empty()) {
             return Ok(Written::At(*created));
         }
+
         let Some(value) = netsy_undo::with_owners_of(&kv.value, &original.value) else {
             return failed("its encoding has changed");
         };

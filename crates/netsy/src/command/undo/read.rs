@@ -55,6 +55,7 @@ async fn each_key(
 ) -> anyhow::Result<ResponseHeader> {
     progress.begin("reading the cluster");
     let send = async |request: RangeRequest| node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
+
     let mut header = None;
     for scope in selection.disjoint_scopes() {
         let mut pages = match scope {
@@ -62,6 +63,7 @@ async fn each_key(
             Scope::Prefix(prefix) if prefix.is_empty() => RangePages::new(vec![0], vec![0]),
             Scope::Prefix(prefix) => RangePages::new(prefix.clone(), prefix_end(prefix)),
         };
+
         while let Some(page) = pages.next(&send).await? {
             header = page.header;
             progress.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
@@ -70,6 +72,7 @@ async fn each_key(
             }
         }
     }
+
     header.context("the response has no header")
 }
 

@@ -64,10 +64,12 @@ pub async fn write_plan(
 ) -> anyhow::Result<Vec<Written>> {
     progress.begin("writing");
     let mut results = vec![Written::Changed; prepared.plan.steps.len()];
+
     for (number, commit) in prepared.commits.commits.iter().enumerate() {
         if commit.needs_pause {
             tokio::time::sleep(PAUSE).await;
         }
+
         let indexes = commit.groups.concat();
         let mut written = vec![];
         if prepared.is_atomic {
@@ -80,10 +82,12 @@ pub async fn write_plan(
                 written.extend(own.context("some keys may be reverted already; run the command again for the rest")?);
             }
         }
+
         for (index, result) in indexes.into_iter().zip(written) {
             results[index] = result;
         }
     }
+
     if !prepared.commits.detached.is_empty() {
         // The garbage collector must have seen the owners.
         tokio::time::sleep(PAUSE).await;
@@ -92,6 +96,7 @@ pub async fn write_plan(
             results[index] = result;
         }
     }
+
     Ok(results)
 }
 
@@ -130,6 +135,7 @@ async fn write_at_once(
         progress.add(write.key.len() + write.value.len());
         request.writes.push(write);
     }
+
     let mut response: WritePlanResponse = node.upload(WRITE_PLAN, &request).await?;
     if !request.skip_conflicts && !response.conflicts.is_empty() {
         if let Some(conflict) = response.conflicts.iter().find(|conflict| conflict.reason() != Reason::TooLarge) {
@@ -139,6 +145,7 @@ async fn write_at_once(
         request.skip_conflicts = true;
         response = node.upload(WRITE_PLAN, &request).await?;
     }
+
     let mut results = vec![Written::At(Revision(response.revision)); indexes.len()];
     for conflict in &response.conflicts {
         *results.get_mut(conflict.index as usize).context(UNKNOWN_WRITE)? = match conflict.reason() {

@@ -39,6 +39,7 @@ pub async fn problems<'a>(
     // Each with a revision by which it was created, and whether it is derived.
     let mut watched: Vec<(&[u8], Revision, bool)> =
         review.survivors.iter().map(|key| (&key[..], plan.cluster_revision, false)).collect();
+
     for (index, (step, written)) in plan.steps.iter().zip(written).enumerate() {
         let key = &step.key[..];
         let is_derived = commits.derived.binary_search(&index).is_ok();
@@ -59,9 +60,11 @@ pub async fn problems<'a>(
     if watched.is_empty() {
         return Ok(problems);
     }
+
     progress.begin("checking that the objects stay");
     netsy_runtime::hold::point("undelete.written").await;
     tokio::time::sleep(if commits.has_encrypted { ENCRYPTED_PAUSE } else { PAUSE }).await;
+
     let check = async |(key, created_by, is_derived): (&'a [u8], Revision, bool)| {
         // An object's UID cannot change unless its key is created again, which also shows for an encrypted value.
         let reason = match current(node, key).await? {
