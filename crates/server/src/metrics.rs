@@ -30,6 +30,7 @@ impl Metrics {
     pub(crate) fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
         let requests = netsy_service::metrics::Metrics::with_latencies(latencies)?;
         let registry = requests.registry();
+
         let traffic = Traffic {
             sent: counter(registry, "etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.")?,
             received: counter(
@@ -47,6 +48,8 @@ impl Metrics {
                 "Client connections closed at once because too many were open.",
             )?,
         };
+
+        // The health port has its own unregistered counters, so that it does not add to the client metrics.
         let health_traffic = Traffic {
             sent: IntCounter::new("health_sent", "Bytes sent.")?,
             received: IntCounter::new("health_received", "Bytes received.")?,
@@ -56,6 +59,7 @@ impl Metrics {
             accepted: IntCounter::new("health_accepted", "Connections accepted.")?,
             refused: IntCounter::new("health_refused", "Connections refused.")?,
         };
+
         Ok(Self { requests, traffic, connections, health_traffic, health_connections })
     }
 

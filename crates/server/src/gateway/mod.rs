@@ -134,6 +134,7 @@ fn call(
     let headers = grpc_headers(head.headers);
     let started = Instant::now();
     let ended = Arc::new(AtomicBool::new(false));
+
     let values_max = site.service.node().config().txn_ops_max.saturating_mul(VALUES_PER_TXN_OP);
     let mut requests = JsonRequests {
         body,
@@ -147,14 +148,17 @@ fn call(
     };
     let (framed, sent) = mpsc::channel(0);
     let mut responses = JsonResponses(framed);
+
     let run = async move {
         let open = site.metrics.begin(rpc, started);
         site.metrics.client_request(rpc.flow(), None);
         let span = span::begin(rpc, &headers);
+
         let execute = async {
             let metadata = metadata(&headers, started, timeout_of(&headers)?, &shared);
             execute(&site, shared.peer, metadata, rpc, &mut requests, &mut responses).await
         };
+
         // A client may half-close after a request, unless the call waits indefinitely or has waited long for memory.
         let waits = rpc.flow() != Flow::Unary || matches!(rpc, Rpc::Lock | Rpc::Campaign);
         let gone = async {
@@ -165,6 +169,7 @@ fn call(
             }
             poll_fn(|cx| if ended.load(Ordering::Relaxed) { disconnected.poll_unpin(cx) } else { Poll::Pending }).await;
         };
+
         let outcome = tokio::select! {
             biased;
             outcome = within(span.clone(), AssertUnwindSafe(execute).catch_unwind()) => {
@@ -172,6 +177,7 @@ fn call(
             }
             () = gone => Err(cancelled()),
         };
+
         let code = outcome.as_ref().err().map_or(Code::Ok, |status| status.code);
         open.ended(code);
         span::record_status(span.as_ref(), code);
@@ -181,8 +187,10 @@ fn call(
             let _ = responses.0.feed(Err(status)).await;
         }
     };
+
     let messages = sent.map_ok(|body| stream::iter(split_messages(body).map(Ok))).try_flatten();
     let json = messages.map(move |message| message.and_then(|message| transcoder.response(message)));
+
     let running = if rpc.flow() == Flow::Unary {
         run.boxed()
     } else {

@@ -10,6 +10,7 @@ pub(super) fn exact_numbers(json: &[u8]) -> Cow<'_, [u8]> {
     let mut copied = 0;
     let mut at = 0;
     let mut in_string = false;
+
     while let Some(&byte) = json.get(at) {
         let mut length = 1;
         match byte {
@@ -30,6 +31,7 @@ pub(super) fn exact_numbers(json: &[u8]) -> Cow<'_, [u8]> {
         }
         at += length;
     }
+
     if copied == 0 { Cow::Borrowed(json) } else { Cow::Owned([&rewritten, &json[copied..]].concat()) }
 }
 

@@ -69,6 +69,7 @@ impl JsonRequests {
                 self.needs_request = false;
                 return Poll::Ready(self.transcoder.request(&json).map(Some));
             }
+
             if self.ended.load(Ordering::Relaxed) {
                 return Poll::Ready(if self.splitter.is_inside() {
                     Err(Status::new(Code::InvalidArgument, "netsy: the request ends inside a JSON object"))
@@ -76,6 +77,7 @@ impl JsonRequests {
                     Ok(std::mem::take(&mut self.needs_request).then(Bytes::new))
                 });
             }
+
             let Poll::Ready(next) = self.body.poll_next_unpin(cx) else { return self.held.poll_evicted(cx).map(Err) };
             match next {
                 Some(data) => {

@@ -79,30 +79,36 @@ pub(crate) fn unary<S: CallSite>(
     let headers = head.headers;
     let span = span::begin(rpc, &headers);
     let counted = Counted::unary(&shared);
+
     let bytes_max = if rpc == Rpc::WritePlan { netsy_api::plan::BYTES_MAX } else { site.limits().message_bytes_max };
     let mut reader = MessageReader::new(body, gzip, shared.clone(), bytes_max);
     let mut responder = Responder { send, shared: shared.clone() };
+
     async move {
         let _counted = counted;
         let open = site.metrics().begin(rpc, started);
+
         let work = AssertUnwindSafe(async {
             let bytes = reader.next().await?.ok_or_else(no_message)?;
             site.metrics().received(rpc);
             if let Some(span) = &span {
                 span.set("netsy.request_bytes", bytes.len() as i64);
             }
+
             site.admit(rpc.flow(), &headers)?;
             // Over a slow link, receiving a plan could take all of the server's timeout.
             let started = if rpc == Rpc::WritePlan { Instant::now() } else { started };
             handle(&site, metadata(&headers, started, timeout, &shared), bytes).await
         })
         .catch_unwind();
+
         // An abandoned list, wait or scan ends early. A write happens anyway, and a hash would keep its thread.
         let caller =
             matches!(rpc, Rpc::Range | Rpc::Lock | Rpc::Campaign | Rpc::OperatorUsage).then_some(&mut responder.send);
         let outcome = UntilCancelled { work: within(span.clone(), work), caller }
             .await
             .unwrap_or_else(|_| Err(panicked(site.metrics(), rpc)));
+
         let code = match &outcome {
             Ok(_) => {
                 site.metrics().sent(rpc);
@@ -132,15 +138,18 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
     let span = span::begin(rpc, &head.headers);
     let counted = Counted::stream(&shared);
     let reader = MessageReader::new(body, gzip, shared.clone(), site.limits().message_bytes_max);
+
     // Drop the headers now, as a stream can be long-lived.
     let admitted = site.admit(rpc.flow(), &head.headers);
     let metadata = metadata(&head.headers, started, None, &shared);
     let peer = shared.peer;
     let context = CallContext { require_leader: metadata.require_leader, peer, drain: shared.drain.clone() };
     let mut sink = ResponseSink::new(send, shared);
+
     async move {
         let _counted = counted;
         let open = site.metrics().begin(rpc, started);
+
         let work = AssertUnwindSafe(async {
             admitted?;
             if rpc.flow() == Flow::BidiStream {
@@ -150,6 +159,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
         })
         .catch_unwind();
         let outcome = within(span.clone(), work).await.unwrap_or_else(|_| Err(panicked(site.metrics(), rpc)));
+
         let code = outcome
             .as_ref()
             .err()

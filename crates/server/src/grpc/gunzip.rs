@@ -81,9 +81,12 @@ impl Gunzip {
             self.any_member = true;
             return Ok(None);
         }
+
         let from = self.out.len();
+        // One byte beyond the limit is enough to detect a message that is too large.
         let capacity = self.message_bytes_max - from + 1;
         self.out.reserve(STEP_OUT_BYTES.min(capacity));
+
         let input = &self.input[..self.input.len().min(STEP_IN_BYTES)];
         let read_before = self.inflate.total_in();
         let inflated = self
@@ -92,6 +95,7 @@ impl Gunzip {
             .map_err(|_| damaged("flate: corrupt input"))?;
         let read = (self.inflate.total_in() - read_before) as usize;
         self.input.advance(read);
+
         if self.out.len() > self.message_bytes_max {
             return Err(Status::new(
                 Code::ResourceExhausted,
@@ -103,6 +107,7 @@ impl Gunzip {
         if consumed > self.out.len() + self.out.len() / 8 + EXCESS_BYTES {
             return Err(damaged("the compressed data is much larger than its content"));
         }
+
         if inflated == Inflated::StreamEnd {
             self.read_trailer()?;
             self.in_member = false;
@@ -117,11 +122,13 @@ impl Gunzip {
         const HAS_EXTRA: u8 = 4;
         const HAS_NAME: u8 = 8;
         const HAS_COMMENT: u8 = 16;
+
         let all = &self.input[..];
         let mut at = HEADER_BYTES;
         let &[0x1f, 0x8b, 8, flags, ..] = all else {
             return Err(damaged(if all.len() < HEADER_BYTES { "unexpected EOF" } else { "gzip: invalid header" }));
         };
+
         if flags & HAS_EXTRA != 0 {
             let &[a, b] = all.get(at..at + 2).ok_or_else(ended)? else { return Err(ended()) };
             at += 2 + usize::from(u16::from_le_bytes([a, b]));
@@ -144,6 +151,7 @@ impl Gunzip {
         if at > all.len() {
             return Err(ended());
         }
+
         self.input.advance(at);
         self.inflate.reset(false);
         self.crc.reset();

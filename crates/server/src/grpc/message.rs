@@ -83,6 +83,7 @@ impl MessageReader {
                 self.held.release();
                 return Poll::Ready(Ok(Some(bytes)));
             }
+
             if let Some(message) = self.framing.take(|bytes| self.held.add(bytes))? {
                 self.held.release();
                 if message.compressed {
@@ -91,6 +92,7 @@ impl MessageReader {
                 }
                 return Poll::Ready(Ok(Some(message.bytes)));
             }
+
             match ready!(self.body.poll_data(cx)) {
                 Some(Ok(data)) => {
                     if self.body.flow_control().release_capacity(data.len()).is_err() {

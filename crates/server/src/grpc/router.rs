@@ -29,6 +29,7 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
         Ok(gzip) => gzip,
         Err(status) => return refuse_encoding(incoming, &status),
     };
+
     let addr = Some(incoming.shared.peer);
     let call = Call { incoming, timeout, gzip };
     if rpc.flow() != Flow::Unary {
@@ -37,6 +38,7 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
         };
         return Work::Queued(streaming(site, call, rpc, serve).boxed());
     }
+
     let serve = async move |site: &Site, metadata, encoded| {
         site.service.call_from(addr, metadata, Envelope::decode(rpc, encoded)?).await
     };

@@ -113,6 +113,7 @@ where
     if routes.is_stalled() {
         sleep(STALLED_HANDSHAKE_DELAY).await;
     }
+
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(limits.stream_window_bytes)
@@ -126,6 +127,7 @@ where
         // streams over the connection's whole lifetime, it closes the connection.
         .max_concurrent_reset_streams(limits.resets_max)
         .max_header_list_size(limits.header_bytes_max);
+
     let handshake_wire = wire.clone();
     let mut handshake = pin!(builder.handshake::<_, Bytes>(wire.clone()));
     let flushed_handshake = poll_fn(move |cx| {
@@ -139,6 +141,7 @@ where
     let mut h2 = tokio::time::timeout(limits.handshake_timeout, flushed_handshake)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+
     let ping_pong = h2.ping_pong();
     let shared = ConnShared::new(client, drain.clone(), routes.request_budget(), routes.response_budget());
     let mut drain = drain;
@@ -166,6 +169,7 @@ where
             waiting: false,
         },
     };
+
     // `h2` wakes this task for every response that the task itself sends.
     let is_new_turn = AtomicBool::new(true);
     let mut polls = Box::pin(netsy_runtime::inline::repolling(poll_fn(|cx| {
@@ -176,6 +180,7 @@ where
         } else {
             driver.wire.continue_turn();
         }
+
         if !driver.draining && drained.as_mut().poll(cx).is_ready() {
             driver.draining = true;
             driver.h2.graceful_shutdown();
@@ -188,6 +193,7 @@ where
     })
     .await;
     drop(polls);
+
     if ended.is_ok() && driver.draining {
         let wire = driver.wire.clone();
         drop(driver);
@@ -224,6 +230,7 @@ struct Driver<S, R> {
 impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let has_yielded = std::mem::take(&mut self.yielded);
+
         // Backpressure: read no more requests from a client that does not read its responses.
         if self.wire.is_congested() {
             if let Poll::Ready(result) = self.wire.poll_drain(cx) {
@@ -234,6 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
             }
         }
         self.eviction = None;
+
         loop {
             let mut progress = self.poll_accept(cx)?;
             if progress == Progress::Closed {
@@ -246,11 +254,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
                 break;
             }
         }
+
         self.enforce_ping_policy(cx);
         self.poll_write(cx, has_yielded)?;
         if self.wire.is_congested() {
             self.check_eviction(cx)?;
         }
+
         self.keepalive.poll(&self.wire, cx)
     }
 
@@ -271,6 +281,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
                     Poll::Pending => Ok(progress),
                 };
             }
+
             match self.h2.poll_accept(cx) {
                 Poll::Pending => return Ok(progress),
                 Poll::Ready(None) => return Ok(Progress::Closed),
@@ -371,6 +382,7 @@ impl Keepalive {
             let reads = wire.reads();
             let silent = reads == self.reads_seen;
             self.reads_seen = reads;
+
             let next = match (silent, self.waiting) {
                 (true, true) => return Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
                 (true, false) => {
@@ -388,6 +400,7 @@ impl Keepalive {
             };
             self.timer.as_mut().reset(tokio::time::Instant::now() + next);
         }
+
         if self.waiting
             && let Some(ping_pong) = &mut self.ping_pong
         {

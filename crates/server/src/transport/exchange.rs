@@ -59,6 +59,7 @@ impl Exchange {
 pub(crate) async fn over_http2(routes: Arc<impl Routes>, incoming: Incoming) {
     let Incoming { head, body: mut received, mut send, shared } = incoming;
     let counted = Counted::unary(&shared);
+
     let body = futures::stream::poll_fn(move |cx| {
         received.poll_data(cx).map(|data| {
             let release = |data: Bytes| received.flow_control().release_capacity(data.len()).map(|()| data);
@@ -67,10 +68,12 @@ pub(crate) async fn over_http2(routes: Arc<impl Routes>, incoming: Incoming) {
     });
     let exchange =
         Exchange { head, body: body.boxed(), disconnected: futures::future::pending().boxed(), shared: shared.clone() };
+
     let response = tokio::select! {
         response = routes.exchange(exchange) => response,
         _ = poll_fn(|cx| send.poll_reset(cx)) => return,
     };
+
     let (parts, content) = response.into_parts();
     let Ok(mut stream) = send.send_response(Response::from_parts(parts, ()), false) else { return };
     let sent = match content {
@@ -84,6 +87,7 @@ pub(crate) async fn over_http2(routes: Arc<impl Routes>, incoming: Incoming) {
         // HTTP/2 forbids the headers that request an upgrade.
         Content::Upgrade(_) => return,
     };
+
     if sent.is_ok() {
         // An error means that the client is gone.
         let _ = stream.send_data(Bytes::new(), true);

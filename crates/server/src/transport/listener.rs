@@ -64,6 +64,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
     ) {
         let this = Arc::new(self);
         let listeners: Listeners = listeners.into();
+
         // Close the listening socket before notifying the connections, so that a client that reconnects immediately
         // after a GOAWAY is refused immediately.
         let (leave, leaving) = watch::channel(false);
@@ -71,6 +72,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         let newcomers = PendingHandshakes::default();
         let full = LogRateLimit::default();
         let admission = Admission { newcomers, full, leaving };
+
         {
             let accept_failures = LogRateLimit::default();
             let mut stop_accepting = pin!(this.stop_accepting(&listeners, &mut drain));
@@ -85,6 +87,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                     // Above the cap, a dismissed connection has yet to release its descriptor.
                     accepted = listeners.accept(), if tasks.len() <= this.connections_max => accepted,
                 };
+
                 match accepted {
                     Ok(connection) => this.clone().admit(&mut tasks, &admission, connection),
                     Err(error) if is_per_connection(&error) => {
@@ -103,6 +106,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                 }
             }
         }
+
         if this.closes {
             for connection in accept_queue::close(listeners) {
                 this.clone().admit(&mut tasks, &admission, connection);
@@ -111,6 +115,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             drop(listeners);
         }
         leave.send_replace(true);
+
         let finished = async {
             while let Some(ended) = tasks.join_next().await {
                 note_end(ended);
@@ -190,6 +195,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_AFTER).with_interval(TCP_KEEPALIVE_AFTER);
             SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
         }
+
         let handshake = async {
             let (stream, certificate) = self.acceptor.handshake(connection).await?;
             let wire = Wire::new(stream, self.traffic.clone());
@@ -207,9 +213,11 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             () = drain_deadline => return Ok(()),
             () = newcomer.evicted() => return Err(evicted()),
         };
+
         if !self.always_evictable && !newcomer.complete() {
             return Err(evicted());
         }
+
         tokio::select! {
             biased;
             served = async {

@@ -219,6 +219,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
         if inner.is_drained {
             return Poll::Pending;
         }
+
         let before = buf.filled().len();
         // The filter may hold back a whole read. Returning no bytes would signal end of file, so read again.
         while !inner.authority.pop(buf.remaining(), |bytes| buf.put_slice(bytes)) {
@@ -229,6 +230,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
             if received.is_empty() {
                 break;
             }
+
             inner.meter.observe(received);
             let passed = inner.authority.push(received);
             buf.set_filled(before + passed);

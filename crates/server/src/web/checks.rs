@@ -85,6 +85,7 @@ pub(super) async fn probe(service: &Service, path: &str, query: Query<'_>) -> Re
     if checks.is_empty() {
         return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     }
+
     let mut failed = false;
     let mut report = String::new();
     for check in checks {
@@ -102,6 +103,7 @@ pub(super) async fn probe(service: &Service, path: &str, query: Query<'_>) -> Re
             }
         };
     }
+
     if failed {
         return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, report);
     }

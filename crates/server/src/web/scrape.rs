@@ -23,6 +23,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     let mut page = Page(service.metrics().registry().gather());
     let metrics = service.node().metrics();
     let stats = service.node().stats();
+
     node(service, &mut page);
     states(service, &stats, &mut page);
     storage(metrics, &mut page);
@@ -42,6 +43,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     etcd_metrics::add(service.node(), &mut page);
     traces(&mut page);
     process(&mut page);
+
     match page.encode() {
         Ok(text) => respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
         Err(error) => {
@@ -54,6 +56,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
 fn node(service: &Service, page: &mut Page) {
     let status = service.node().status();
     let identity = service.node().identity();
+
     let has_leader = status.leader_member_id != 0;
     page.gauge("etcd_server_has_leader", "Whether a leader is known.", u8::from(has_leader));
     let leads = has_leader && status.leader_member_id == identity.member_id();
@@ -63,6 +66,7 @@ fn node(service: &Service, page: &mut Page) {
     page.count("etcd_server_leader_changes_seen_total", help, &service.node().metrics().leader_changes);
     let help = "Voters the cluster is waiting for after losing quorum.";
     page.gauge("netsy_quorum_missing_voters", help, status.missing_voters);
+
     let by_voters = service.node().elections() == Elections::Voters;
     page.gauge(
         "netsy_elections_by_voters",
@@ -71,6 +75,7 @@ fn node(service: &Service, page: &mut Page) {
     );
     let help = "Whether the voters could elect a Primary without the bucket now.";
     page.gauge("netsy_elections_delegated", help, u8::from(service.node().elects_without_bucket()));
+
     let encryption = service.node().encryption();
     page.gauge("netsy_bucket_encrypted", "Whether new objects are encrypted by netsy.", u8::from(encryption.is_some()));
     let has_plaintext = encryption.is_none_or(|state| state.plaintext_remains);
@@ -79,6 +84,7 @@ fn node(service: &Service, page: &mut Page) {
         "Whether the bucket may hold unencrypted content.",
         u8::from(has_plaintext),
     );
+
     let migration = service.migration_view();
     let state = migration.migration.as_ref().map(Migration::state_name);
     page.state("netsy_migration_state", "The state of the migration from etcd.", "state", &Migration::STATES, state);
@@ -86,6 +92,7 @@ fn node(service: &Service, page: &mut Page) {
     page.gauge("netsy_migration_lag_revisions", help, (migration.etcd_revision - migration.revision).max(0));
     let is_failing = !migration.problem.is_empty();
     page.gauge("netsy_migration_failing", "Whether the Primary cannot follow etcd.", u8::from(is_failing));
+
     page.gauge("netsy_term", "The term of the Primary.", status.term.0);
     page.gauge("etcd_server_proposals_committed_total", "Index of the newest committed entry.", status.index.0);
     page.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", status.applied_index.0);
@@ -93,6 +100,7 @@ fn node(service: &Service, page: &mut Page) {
     let pending = metrics.proposals_pending.load(Ordering::Relaxed);
     page.gauge("etcd_server_proposals_pending", "Writes awaiting a response.", pending);
     page.count("etcd_server_proposals_failed_total", "Writes that failed.", &metrics.proposals_failed);
+
     page.gauge("etcd_debugging_mvcc_keys_total", "Keys that exist.", status.keys);
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the local database.", status.db_size);
     page.gauge(
@@ -107,12 +115,14 @@ fn node(service: &Service, page: &mut Page) {
         "The lowest readable revision.",
         service.node().compact_revision().0,
     );
+
     page.head(MetricType::GAUGE, "netsy_alarm", "Active alarms.");
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
         let active = status.alarms.iter().filter(|(_, found)| *found == kind).count();
         page.sample(&[("alarm", alarm_name(kind))], active);
     }
     page.gauge("netsy_ready", "Whether the node can serve.", u8::from(status.ready.is_ok()));
+
     page.head(MetricType::GAUGE, "etcd_server_version", "The etcd version reported to clients.");
     page.sample(&[("server_version", versions::of(service.node()).server)], 1);
     page.head(MetricType::GAUGE, "etcd_cluster_version", "The cluster version reported to clients.");
@@ -121,6 +131,7 @@ fn node(service: &Service, page: &mut Page) {
 
 fn states(service: &Service, stats: &NodeStats, page: &mut Page) {
     let identity = service.node().identity();
+
     let quorum = match stats.quorum {
         0 => "disabled".to_owned(),
         receipts if receipts > 0 => format!("static:{receipts}"),
@@ -134,6 +145,7 @@ fn states(service: &Service, stats: &NodeStats, page: &mut Page) {
     ];
     page.head(MetricType::GAUGE, "netsy_info", "This node's version, identity and quorum configuration.");
     page.sample(&labels, 1);
+
     let health = match stats.health {
         Health::Loading => "loading",
         Health::Healthy => "healthy",
@@ -141,9 +153,11 @@ fn states(service: &Service, stats: &NodeStats, page: &mut Page) {
     };
     let all = ["loading", "healthy", "degraded"];
     page.state("netsy_state_health", "The node's health state.", "state", &all, Some(health));
+
     let elector = if stats.elector.is_some() { "leader" } else { "follower" };
     let all = ["follower", "leader"];
     page.state("netsy_state_elector", "Whether the node is the Elector.", "state", &all, Some(elector));
+
     let primary = match stats.role {
         Role::Replica => "replica",
         Role::TakingOver => "starting",
@@ -165,11 +179,13 @@ fn storage(metrics: &Metrics, page: &mut Page) {
     page.histogram("etcd_disk_wal_fsync_duration_seconds", help, &metrics.local_syncs);
     let help = "Local commit latency, including the sync.";
     page.histogram("etcd_disk_backend_commit_duration_seconds", help, &metrics.local_commits);
+
     let help = "Bytes of the file system that holds the local database.";
     page.gauge("netsy_disk_size_bytes", help, metrics.disk_bytes.load(Ordering::Relaxed));
     let left = metrics.disk_bytes_available.load(Ordering::Relaxed);
     page.gauge("netsy_disk_available_bytes", "Free bytes on the file system that holds the local database.", left);
     page.count("netsy_entries_total", "Entries made durable locally.", &metrics.entries);
+
     page.histogram(
         "netsy_chunk_create_duration_seconds",
         "Chunk upload latency, including retries.",
@@ -185,9 +201,11 @@ fn storage(metrics: &Metrics, page: &mut Page) {
         "Failed background tasks; each is retried.",
         &metrics.background_failures,
     );
+
     page.count("netsy_rows_compacted_total", "Rows deleted by compaction.", &metrics.rows_compacted);
     let backlog = metrics.compaction_backlog_bytes.load(Ordering::Relaxed);
     page.gauge("netsy_compaction_backlog_bytes", "Bytes of compacted rows that are not deleted yet.", backlog);
+
     let snapshots = &metrics.snapshot_times;
     let compactions = &metrics.compactions;
     for (name, help, work) in [
@@ -200,10 +218,12 @@ fn storage(metrics: &Metrics, page: &mut Page) {
         page.buckets(&[("result", "success")], &work.done);
         page.buckets(&[("result", "failure")], &work.failed);
     }
+
     let newest = *metrics.newest_snapshot.lock();
     let age = newest.map(|snapshot| snapshot.begun.elapsed().as_secs_f64());
     page.gauge_if("netsy_snapshot_age_seconds", "Age of the newest snapshot in the bucket.", age);
     page.gauge_if("netsy_snapshot_bytes", "Stored bytes of the newest snapshot.", newest.map(|s| s.bytes));
+
     let help = "Stored bytes of the log and of older snapshots.";
     page.gauge_if("netsy_history_bytes", help, *metrics.history_bytes.lock());
     let limit = metrics.history_bytes_max.load(Ordering::Relaxed);
@@ -245,6 +265,7 @@ fn conditions(service: &Service, page: &mut Page) {
 
 fn integrity(service: &Service, page: &mut Page) {
     let status = service.node().integrity_status();
+
     let name = "netsy_local_db_rebuilds_total";
     page.head(MetricType::COUNTER, name, "Local databases that were quarantined and rebuilt.");
     for (reason, count) in [("backup", &QUARANTINED.backups), ("given_up", &QUARANTINED.given_up)] {
@@ -253,12 +274,14 @@ fn integrity(service: &Service, page: &mut Page) {
     page.sample(&[("reason", "damaged")], status.rebuilds);
     let help = "Reports of damaged databases in the data directory.";
     page.gauge("netsy_local_db_damage_reports", help, status.damage_reports.len());
+
     page.counter(
         "netsy_local_db_scrub_bytes_total",
         "Bytes of keys and values verified by the scrub.",
         status.scrub_bytes,
     );
     page.counter("netsy_local_db_scrub_passes_total", "Completed scrubs of the local database.", status.scrub_passes);
+
     let name = "netsy_state_digest_checks_total";
     page.head(MetricType::COUNTER, name, "Comparisons of this node's state digest with other nodes or the bucket.");
     page.sample(&[("result", "match")], status.digests_matched);
@@ -266,6 +289,7 @@ fn integrity(service: &Service, page: &mut Page) {
     page.sample(&[("result", "skipped")], status.digests_skipped);
     let help = "Whether this node's state digest differs from another source's without a majority for it.";
     page.gauge("netsy_state_digest_mismatch", help, u8::from(status.mismatch.is_some()));
+
     page.gauge("netsy_feature_level", "The cluster's feature level.", service.node().feature_level().0);
     let help = "The highest feature level that this node accepts.";
     page.gauge("netsy_feature_level_supported", help, service.node().feature_level_max().0);
@@ -474,6 +498,7 @@ fn object_storage(store: &BucketMetrics, page: &mut Page) {
     let writes: Of = |of| &of.writes;
     let reads: Of = |of| &of.reads;
     let deletes: Of = |of| &of.deletes;
+
     for (name, help, calls, ends) in [
         ("netsy_object_storage_writes_total", "Object writes.", writes, CallOutcome::OF_WRITES),
         ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallOutcome::OF_READS),
@@ -486,6 +511,7 @@ fn object_storage(store: &BucketMetrics, page: &mut Page) {
             }
         }
     }
+
     // Only kinds that have been used: the empty histograms of the others would be most of the page.
     for (name, help, calls) in [
         ("netsy_object_storage_write_duration_seconds", "Write latency, including failures.", writes),
@@ -496,6 +522,7 @@ fn object_storage(store: &BucketMetrics, page: &mut Page) {
             page.buckets(&[("kind", kind)], &calls(counts).seconds);
         }
     }
+
     for (name, help, calls) in [
         ("netsy_object_storage_write_bytes", "Bytes of an object written.", writes),
         ("netsy_object_storage_read_bytes", "Bytes of an object read.", reads),
@@ -505,11 +532,13 @@ fn object_storage(store: &BucketMetrics, page: &mut Page) {
             page.buckets(&[("kind", kind)], &calls(counts).bytes);
         }
     }
+
     let name = "netsy_object_storage_retries_total";
     page.head(MetricType::COUNTER, name, "Retried operations.");
     for (kind, counts) in kinds() {
         page.sample(&[("kind", kind)], counts.retries.load(Ordering::Relaxed));
     }
+
     let name = "netsy_object_storage_requests_total";
     page.head(MetricType::COUNTER, name, "HTTP requests to the store.");
     for (method, code, count) in store.requests.counts() {

@@ -64,6 +64,7 @@ impl BlockEditor {
             };
             let index = reader.integer(prefix_mask)?;
             let after_index = reader.0;
+
             let edit = match first {
                 0x80.. => self.indexed_field(index),
                 0x40.. => self.literal_field(index, &mut reader, true)?,
@@ -71,6 +72,7 @@ impl BlockEditor {
                 0x20.. => Edit::Keep,
                 _ => self.literal_field(index, &mut reader, false)?,
             };
+
             if edited.is_none() && !matches!(edit, Edit::Keep) {
                 edited.insert(Vec::with_capacity(block.len())).extend_from_slice(&block[..block.len() - field.len()]);
             }

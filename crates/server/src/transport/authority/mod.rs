@@ -114,12 +114,14 @@ impl FrameFilter {
             let skipped = self.skip.min(bytes.len() - progress.consumed);
             progress.keep(bytes, skipped);
             self.skip -= skipped;
+
             let rest = &mut bytes[progress.consumed..];
             let Some(header) = FrameHeader::parse(rest) else { return progress };
             if header.kind != TYPE_HEADERS {
                 self.skip = HEADER_BYTES + header.payload_bytes;
                 continue;
             }
+
             match filter_block(editor, rest) {
                 Ok(Progress { consumed, produced }) => {
                     progress.keep(bytes, produced);
@@ -129,6 +131,7 @@ impl FrameFilter {
                 Err(BlockError::Malformed) => self.editor = None,
             }
         }
+
         let rest = bytes.len() - progress.consumed;
         progress.keep(bytes, rest);
         progress
@@ -173,9 +176,11 @@ fn locate_frames<'a>(bytes: &[u8], frames: &'a mut [BlockFrame]) -> Result<&'a [
         if header.payload_bytes > PAYLOAD_BYTES_MAX || (index > 0 && header.kind != TYPE_CONTINUATION) {
             return Err(BlockError::Malformed);
         }
+
         let payload_start = start + HEADER_BYTES;
         let end = payload_start + header.payload_bytes;
         let payload = bytes.get(payload_start..end).ok_or(BlockError::Incomplete)?;
+
         let mut prefix = 0;
         let mut padding = 0;
         if index == 0 && header.flags & FLAG_PADDED != 0 {
@@ -188,6 +193,7 @@ fn locate_frames<'a>(bytes: &[u8], frames: &'a mut [BlockFrame]) -> Result<&'a [
         if prefix + padding > payload.len() {
             return Err(BlockError::Malformed);
         }
+
         frames[index] = BlockFrame { start, fragment: payload_start + prefix..end - padding, end };
         if header.flags & FLAG_END_HEADERS != 0 {
             return Ok(&frames[..=index]);
