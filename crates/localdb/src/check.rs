@@ -51,14 +51,17 @@ impl Readers {
                 };
                 rows
             };
+
             let pragma = format!("PRAGMA integrity_check({PROBLEMS_MAX})");
             let mut problems: Vec<String> = texts(&pragma, None).map_err(failed)?;
             problems.retain(|text| text != "ok");
+
             if problems.is_empty() {
                 for rules in [SHAPE, ORDER] {
                     problems.extend(texts(rules, Some(PROBLEMS_MAX)).map_err(failed)?);
                 }
             }
+
             problems.truncate(PROBLEMS_MAX);
             Ok(problems)
         })

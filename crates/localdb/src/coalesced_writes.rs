@@ -54,12 +54,14 @@ pub(crate) fn coalesce_wal_writes(conn: &Connection, written: &Arc<AtomicU64>) -
 fn install_buffer(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusqlite::Result<()> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     control(conn, which, Some(&mut file))?;
+
     // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call. The
     // original methods stay valid while the file is open, and so do ours, which `close` frees.
     unsafe {
         if file.is_null() || (*file).pMethods.is_null() {
             return Ok(()); // The file is not open.
         }
+
         let original = (*file).pMethods;
         let methods = ffi::sqlite3_io_methods {
             // Version 3 adds memory-mapped reads, which would bypass the buffer.
@@ -73,6 +75,7 @@ fn install_buffer(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> r
             xFileControl: Some(file_control),
             ..*original
         };
+
         let buffer = WriteBuffer { methods, original, at: 0, bytes: Vec::with_capacity(BUFFER_BYTES_MAX), written };
         (*file).pMethods = Box::into_raw(Box::new(buffer)).cast();
     }

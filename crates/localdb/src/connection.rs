@@ -63,6 +63,7 @@ pub(crate) fn open_unconfigured(path: &Path, vfs: Option<&str>, role: Role) -> R
 pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<(), Error> {
     // On macOS only F_FULLFSYNC flushes the drive's cache. Other systems ignore the setting.
     set(conn, path, "fullfsync", "ON", Some("1"))?;
+
     match role {
         Role::Builder => {
             set(conn, path, "page_size", &PAGE_BYTES.to_string(), None)?;
@@ -80,6 +81,7 @@ pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<()
             vacuum_at_commit(conn, 0);
             set(conn, path, "auto_vacuum", "FULL", Some("1"))?;
             set(conn, path, "journal_mode", "WAL", Some("wal"))?;
+
             // One WAL sync per commit.
             set(conn, path, "synchronous", "FULL", Some("2"))?;
             // Only the checkpointer runs checkpoints.
@@ -87,10 +89,12 @@ pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<()
             // On the last connection to close, this setting would truncate the WAL to zero. The writer's connection is
             // never the last.
             set(conn, path, "journal_size_limit", &WAL_BYTES_LIMIT.to_string(), None)?;
+
             // Rows are appended, so a full page is not needed again. A small cache reuses memory that the CPU still caches.
             set(conn, path, "cache_size", "-512", None)?;
             // A transaction may still keep this many pages, so that it writes each to the WAL once.
             set(conn, path, "cache_spill", "4000", Some("4000"))?;
+
             keep_wal(conn, path)?;
         }
         Role::Checkpointer | Role::Reader => {

@@ -58,6 +58,7 @@ impl DataDir {
                 files::sync_dir(parent).map_err(|e| Error::io(parent, "syncing the directory", e))?;
             }
         }
+
         let lock_path = path.join(LOCK_FILE);
         let mut lock = File::options()
             .create(true)
@@ -70,11 +71,13 @@ impl DataDir {
             Err(TryLockError::WouldBlock) => return Err(Error::InUse { folder: path.to_path_buf() }),
             Err(TryLockError::Error(e)) => return Err(Error::io(&lock_path, "locking", e)),
         }
+
         // The process ID is only information for the operator; the lock does the excluding.
         let note = format!("{}\n", std::process::id());
         lock.set_len(0)
             .and_then(|()| lock.write_all(note.as_bytes()))
             .map_err(|e| Error::io(&lock_path, "writing", e))?;
+
         Ok(Self { path: path.to_path_buf(), database: Self::database_in(path), lock: Mutex::new(Some(lock)) })
     }
 

@@ -90,6 +90,7 @@ unsafe extern "C" fn open(
     flags_out: *mut c_int,
 ) -> c_int {
     let Some(system) = SYSTEM.get() else { return ffi::SQLITE_CANTOPEN };
+
     // SAFETY: SQLite passes `szOsFile` aligned bytes, and a name that is null or stays valid until the file is closed.
     unsafe {
         let Some(system_open) = (*system.vfs).xOpen else { return ffi::SQLITE_CANTOPEN };
@@ -98,6 +99,7 @@ unsafe extern "C" fn open(
         if code != ffi::SQLITE_OK || name.is_null() {
             return code;
         }
+
         // Without a verified descriptor, the file keeps SQLite's own sync, which is as durable.
         if let Some(fd) = descriptor(system, file, path(name)) {
             let is_new_journal = flags & ffi::SQLITE_OPEN_CREATE != 0 && flags & JOURNALS != 0;

@@ -26,6 +26,7 @@ impl Readers {
         // The connection also keeps a restore from replacing the database.
         let pooled = self.acquire()?;
         let shared = self.shared();
+
         let update = self.due_update(&shared.index_cache.lock());
         match update {
             Some(Update::Create) => {
@@ -40,6 +41,7 @@ impl Readers {
                 // Later entries can still be truncated.
                 let progress = shared.inventory.read().state.progress;
                 let committed = progress.visible_index.max(progress.partial_through);
+
                 let mut holds_no_lock = true;
                 let frame = self.confirming(|end| {
                     let mut frame = Frame::default();
@@ -56,6 +58,7 @@ impl Readers {
                     })?;
                     Ok(frame)
                 })?;
+
                 shared.index_cache.lock().append(cursor, &frame).map(|()| frame.is_full())
             }
             None => Ok(false),

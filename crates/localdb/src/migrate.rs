@@ -53,6 +53,7 @@ pub(crate) fn from_schema_1(writer: &mut Writer) -> Result<(), Error> {
 pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
     let State { end, progress, .. } = writer.state;
     let mut restore = writer.begin_restore()?;
+
     {
         let failed = |e| Error::sqlite(writer.path(), "migrating", e);
         let mut select = writer.conn.prepare(SELECT_SCHEMA_1).map_err(failed)?;
@@ -61,6 +62,7 @@ pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
         while let Some(row) = rows.next().map_err(failed)? {
             let row = Columns::read(row, true).and_then(|columns| columns.to_row());
             let row = row.map_err(|detail| Error::damaged(writer.path(), detail))?;
+
             if Instant::now() >= next_report {
                 next_report = Instant::now() + PROGRESS_INTERVAL;
                 tracing::info!(
@@ -70,9 +72,11 @@ pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
                     "adding checksums to the local database"
                 );
             }
+
             restore.push_rows(&[row])?;
         }
     }
+
     restore.end_snapshot(end, writer.term_runs().to_vec())?;
     restore.set_partial_through(progress.partial_through);
     writer.state.amend(|ledger| _ = ledger.notes.insert(UNCONFIRMED_NOTE.to_owned(), b"1".to_vec()));

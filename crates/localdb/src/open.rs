@@ -54,12 +54,14 @@ impl LocalDb {
         let dir = DataDir::lock(dir)?;
         dir.remove_unfinished_restores()?;
         let path = &dir.database().to_path_buf();
+
         check_damage_marker(path)?;
         let watermark = Watermark::open(path)?;
         // SQLite would take an empty file for a new database and delete its write-ahead log.
         if watermark.exists() && path.metadata().is_ok_and(|file| file.len() == 0) {
             return Err(Error::damaged(path, "the file is empty"));
         }
+
         let mut conn = connection::open_unconfigured(path, options.vfs.as_deref(), Role::Writer)?;
         let (found, inventory, keys) = verify(&conn, path, &watermark, &options.cluster_id).map_err(|error| {
             // Keep the files as they were found. If this fails, closing merely checkpoints them.
@@ -69,11 +71,13 @@ impl LocalDb {
                 other => other,
             }
         })?;
+
         connection::configure(&conn, path, Role::Writer)?;
         let inventory = match inventory {
             Some(inventory) => inventory,
             None => Inventory::new(RoaringTreemap::new(), create(&mut conn, path, &options.cluster_id)?),
         };
+
         let state = inventory.state.clone();
         let identity = state.ledger.identity.clone();
         let shared = Arc::new(Shared {
@@ -89,13 +93,16 @@ impl LocalDb {
             checkpoint_errors: Arc::default(),
         });
         shared.dir.sync()?;
+
         // Preallocation only speeds up syncs, and would dominate a simulated start.
         if !netsy_runtime::simulation::is_active() {
             preallocate_wal(&conn, path)?;
         }
         coalesce_wal_writes(&conn, &shared.wal_bytes).map_err(|e| Error::sqlite(path, "opening", e))?;
+
         let checkpointer = Checkpointer::start(path, shared.vfs.as_deref(), Arc::clone(&shared.checkpoint_errors))?;
         report_wal_frames(&conn, &checkpointer.state().frames);
+
         let readers = Readers::new(Arc::clone(&shared));
         let mut writer = Writer::new(shared, readers.clone(), conn, checkpointer, state, watermark);
         if matches!(found, Found::Schema1) {

@@ -119,8 +119,10 @@ impl Readers {
             let first_whole = self.shared().inventory.read().state.progress.partial_through.next();
             if from < first_whole { Err(Error::Compacted { asked: from, first_whole }) } else { Ok(()) }
         };
+
         self.in_transaction(|conn, end| {
             check_not_compacted()?;
+
             let mut entries: Vec<(Position, Entry)> = Vec::new();
             let first = self.search(conn, end, |row| row.index >= from)?.unwrap_or(end.next());
             let mut bytes = 0;
@@ -131,6 +133,7 @@ impl Readers {
                 if begins && bytes >= bytes_max && !entries.is_empty() {
                     return Ok(false);
                 }
+
                 let expected = entries.last().map_or(from, |(_, entry)| entry.index.next());
                 if row.position != next || (begins && row.index != expected) {
                     return Err(Damage::Gap {
@@ -140,6 +143,7 @@ impl Readers {
                         expected_index: expected,
                     });
                 }
+
                 next = row.position.next();
                 bytes += row.mutation.payload_bytes();
                 match entries.last_mut() {
@@ -161,6 +165,7 @@ impl Readers {
                 }
                 Ok(true)
             })?;
+
             // A compaction may have committed before the transaction began to read.
             check_not_compacted()?;
             Ok(entries)

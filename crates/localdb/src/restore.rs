@@ -79,6 +79,7 @@ impl Writer {
         let path = self.shared.dir.new_restore_path();
         let file = Unfinished(path.clone());
         let conn = connection::open(&path, self.shared.vfs.as_deref(), Role::Builder)?;
+
         let failed = |e| Error::sqlite(&path, "making", e);
         coalesce_writes(&conn).map_err(failed)?;
         conn.execute_batch("BEGIN").map_err(failed)?;
@@ -86,6 +87,7 @@ impl Writer {
         // SQLite writes the first page only on commit. Commit now, to allocate that page before the disk can fill up.
         conn.execute_batch("COMMIT; BEGIN").map_err(failed)?;
         flush(&conn).map_err(failed)?;
+
         let syncs = IncrementalSync::start(&path)?;
         Ok(Restore {
             conn,
@@ -122,8 +124,10 @@ impl Writer {
             self.stopped = None;
         }
         self.check_stopped()?;
+
         self.readers.pause();
         self.shared.index_cache.lock().remove();
+
         let new = &restored.0.0;
         // An earlier attempt may have done the rename already.
         let has_its_name = self.restored.as_ref() == Some(new);
@@ -133,8 +137,10 @@ impl Writer {
             *self.shared.inventory.write() = restored.1.clone();
             restored.2.install(&mut self.shared.index_cache.lock(), self.state.footprint);
         }
+
         let opened = self.reopen();
         self.readers.resume();
+
         if let Err(e) = &opened {
             self.stopped = Some(format!("opening it again after a restore: {e}"));
         } else if let Err(e) = &switched
@@ -153,12 +159,14 @@ impl Writer {
     pub fn complete_restore(&self, restore: Restore, end: &RestoreEnd) -> Result<Restored, Error> {
         self.check_stopped()?;
         let Restore { conn, path, partial_through, tally, runs, runs_written, syncs, file, .. } = restore;
+
         let mut state = self.state.clone();
         state.end = restore.end;
         state.row_digest = tally.digest;
         state.footprint = tally.footprint;
         state.progress = Progress { visible_index: end.visible_index, uploaded: end.uploaded, partial_through };
         state.amend(|ledger| ledger.runs = runs);
+
         let write = || {
             insert_identity(&conn, &state.ledger.identity)?;
             for (name, value) in &state.ledger.notes {
@@ -171,10 +179,12 @@ impl Writer {
             flush(&conn)
         };
         write().map_err(|e| Error::sqlite(&path, "completing", e))?;
+
         conn.close().map_err(|(_, e)| Error::sqlite(&path, "closing", e))?;
         // SQLite has now written every page, so this sync covers them all.
         syncs.finish()?;
         self.shared.dir.sync()?;
+
         Ok(Restored(file, Inventory::new(tally.positions, state), restore.keys))
     }
 
@@ -182,6 +192,7 @@ impl Writer {
     fn rename_into_place(&mut self, new: &std::path::Path) -> Result<(), Error> {
         let path = self.shared.dir.database().to_path_buf();
         let failed = |e| Error::sqlite(&path, "closing", e);
+
         self.checkpointer.close_connection();
         // The old WAL must be gone before the new database is opened under this name. Checkpoint it first, so that a
         // crash before the rename loses none of its commits.
@@ -196,6 +207,7 @@ impl Writer {
                 ),
             });
         }
+
         let nothing = Connection::open_in_memory().map_err(failed)?;
         let old = std::mem::replace(&mut self.conn, nothing);
         old.close().map_err(|(_, e)| failed(e))?;
@@ -203,6 +215,7 @@ impl Writer {
             let companion = crate::data_dir::DataDir::companion(&path, suffix);
             files::remove_if_exists(&companion).map_err(|e| Error::io(&companion, "removing", e))?;
         }
+
         self.shared.dir.sync()?;
         files::rename(new, &path).map_err(|e| Error::io(&path, "renaming the restored database to", e))?;
         self.restored = Some(new.to_path_buf());

@@ -92,6 +92,7 @@ impl<'a> Columns<'a> {
         let mut create = None::<i64>;
         let mut version = None::<i64>;
         let mut lease = None::<i64>;
+
         let kind = match mutation {
             Mutation::Put { key: k, value: v, create_revision, version: n, lease: l } => {
                 key = Some(k);
@@ -130,6 +131,7 @@ impl<'a> Columns<'a> {
                 ALARM
             }
         };
+
         let value_bytes = value.map_or(0, <[u8]>::len) as u64;
         Self { head, kind, key, create_revision: create, version, lease, value_bytes, value }
     }
@@ -209,6 +211,7 @@ impl<'a> Columns<'a> {
         let create = || self.required(self.create_revision);
         let version = || self.required(self.version);
         let lease = || self.required(self.lease).map(LeaseId);
+
         Ok(match self.kind {
             PUT => Mutation::Put {
                 key: bytes(self.key)?,
@@ -278,6 +281,7 @@ pub(crate) fn insert_entry(
         revision: entry.revision,
         sub: 0,
     };
+
     let mut footprint = 0;
     for (place, (revision, sub, mutation)) in entry.numbered().enumerate() {
         head.position = Position(first.0 + place as u64);

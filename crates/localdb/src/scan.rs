@@ -132,13 +132,16 @@ impl Readers {
         let mut pooled =
             self.acquire_many(self.plan(options, Position(u64::MAX)).map_or(1, |plan| plan.threads as usize))?;
         let through = self.shared().inventory.read().state.end.position;
+
         let mut end = ScanEnd::default();
         let after = self.scan_index_cache(options, &mut end, &mut each)?;
+
         let Some(plan) = self.plan(ScanOptions { after, threads: pooled.len(), ..options }, through) else {
             return Ok(end);
         };
         let plan = &plan;
         pooled.truncate(plan.threads as usize);
+
         std::thread::scope(|scope| {
             let mut channels = Vec::new();
             for (thread, pooled) in (0..plan.threads).zip(pooled) {
@@ -149,6 +152,7 @@ impl Readers {
                     .map_err(|e| Error::io(self.path(), "starting a thread to scan", e))?;
                 channels.push(receive);
             }
+
             // The receivers are dropped on return, which stops the threads.
             self.take_in_order(plan, &channels, end, &mut each)
         })
@@ -214,9 +218,11 @@ impl Readers {
                     if meta.position <= end.last {
                         return Err(self.damaged(format!("row {} follows row {}", meta.position, end.last)).into());
                     }
+
                     end = ScanEnd { rows: end.rows + 1, last: meta.position };
                     each(meta)?;
                 }
+
                 if batch.last {
                     break;
                 }
@@ -261,6 +267,7 @@ impl Readers {
         let mut first = Position(positions.start);
         let last = Position(positions.end - 1);
         let with_values = plan.values_after.is_some_and(|after| last > after);
+
         loop {
             let (batch, covered) = self.confirming(|end| {
                 let mut batch = Batch::preallocated();
@@ -274,6 +281,7 @@ impl Readers {
                 batch.last = covered >= last.min(end);
                 Ok((batch, covered))
             })?;
+
             let done = batch.last;
             let wanted = send.send(Ok(batch)).is_ok();
             if done || !wanted {
@@ -333,6 +341,7 @@ impl Stored {
             StoredMutation::Delete { key } => RowMutation::Delete { key: slice(*key) },
             StoredMutation::Other(mutation) => RowMutation::Other(mutation),
         };
+
         let head = &self.head;
         RowMeta {
             position: head.position,

@@ -92,6 +92,7 @@ pub(crate) fn inspect(conn: &Connection, path: &Path) -> Result<Found, Error> {
     let application = number("PRAGMA application_id")?;
     let version = number("PRAGMA user_version")?;
     let tables = number("SELECT count(*) FROM sqlite_schema")?;
+
     if application == 0 && version == 0 && tables == 0 {
         return Ok(Found::Empty);
     }

@@ -97,12 +97,14 @@ impl StableScan {
         let readers = &self.readers;
         let ScanState { last, progress } = &*self.state;
         let with_values = value_bytes_max.is_some();
+
         // Adds a row to a page and returns whether the page has space for another.
         let add = |page: &mut Page<T>, row: &Columns<'_>, checksum| {
             page.rows.push((row.head.position, decode(row, checksum)?));
             page.bytes += row.value_bytes as usize + row.key.map_or(0, <[u8]>::len);
             Ok(page.rows.len() < rows_max && value_bytes_max.is_none_or(|max| page.bytes < max))
         };
+
         let first = progress.lock().after.next();
         let (mut page, mut covered) = {
             let pooled = readers.acquire()?;
@@ -114,6 +116,7 @@ impl StableScan {
                 Ok((page, covered))
             })?
         };
+
         // A row that the read above missed was copied before it was deleted, so it is in the scratch database by now.
         let mut progress = progress.lock();
         let lost = |why: &RowLost| Error::io(readers.path(), "scanning", std::io::Error::other(why.to_string()));
@@ -132,12 +135,14 @@ impl StableScan {
                 Ok(())
             };
             read().map_err(|error| lost(&RowLost::Unreadable(error)))?;
+
             page.rows.append(&mut deleted.rows);
             page.rows.retain(|(at, _)| *at <= covered);
             page.rows.sort_by_key(|(at, _)| *at);
             // A row that was copied and not deleted yet is in both.
             page.rows.dedup_by_key(|(at, _)| *at);
         }
+
         progress.after = progress.after.max(covered);
         Ok(page.rows.into_iter().map(|(_, row)| row).collect())
     }

@@ -120,6 +120,7 @@ impl State {
     /// Reads the columns that every schema version has.
     pub(crate) fn load_unverified(conn: &Connection, path: &Path) -> Result<Self, Error> {
         let identity = load_identity(conn, path)?;
+
         let read = || {
             let runs = conn
                 .prepare("SELECT term, first_index FROM term_runs ORDER BY term")?
@@ -131,6 +132,7 @@ impl State {
                 .prepare("SELECT name, value FROM notes")?
                 .query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?
                 .collect::<Result<_, _>>()?;
+
             let [visible, seq, term, index, partial] = conn.query_row(
                 "SELECT visible_index, uploaded_seq, uploaded_term, uploaded_index, partial_through FROM progress",
                 [],
@@ -140,6 +142,7 @@ impl State {
             let progress = Progress { visible_index: LogIndex(visible), uploaded, partial_through: LogIndex(partial) };
             let end =
                 conn.query_row("SELECT end_index, end_term, end_position, end_revision FROM progress", [], read_end)?;
+
             Ok(Self { end, progress, ..Self::new(Ledger { identity, runs, notes }) })
         };
         read().map_err(|e| Error::sqlite(path, "reading the progress in", e))

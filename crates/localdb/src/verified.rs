@@ -68,10 +68,12 @@ impl Readers {
         if first > last {
             return Ok(last);
         }
+
         let failed = |e| self.failed("reading rows from", e);
         let damaged = |damage: Damage| self.damaged(damage);
         let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS }).map_err(failed)?;
         let mut rows = select.query([first.0 as i64, last.0 as i64]).map_err(failed)?;
+
         let mut found = Vec::new();
         while let Some(row) = rows.next().map_err(failed)? {
             let (columns, checksum) = Columns::verified(row, with_values).map_err(damaged)?;
@@ -81,6 +83,7 @@ impl Readers {
                 break;
             }
         }
+
         self.shared().inventory.read().check(first, last, &found).map_err(damaged)?;
         Ok(last)
     }
@@ -95,8 +98,10 @@ impl Readers {
         if position > end {
             return Ok(None);
         }
+
         let failed = |e| self.failed("reading a value from", e);
         let mut rows = select.query([position.0 as i64]).map_err(failed)?;
+
         let mut found = None;
         let mut value = None;
         if let Some(row) = rows.next().map_err(failed)? {
@@ -108,6 +113,7 @@ impl Readers {
             }
             found = Some(id);
         }
+
         let checked = self.shared().inventory.read().check(position, position, found.as_slice());
         checked.map_err(|detail| self.damaged(detail))?;
         Ok(value.map(Bytes::copy_from_slice))

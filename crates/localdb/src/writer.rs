@@ -132,12 +132,14 @@ impl Writer {
         }
         let (end, new_runs) = check_contiguous(self.state.end, batch.entries)?;
         let promised = batch.promised_term.filter(|term| *term > self.promised_term());
+
         let shared = Arc::clone(&self.shared);
         let _deleting = (!batch.delete.is_empty()).then(|| shared.deleting.lock());
         self.change("committing to", |conn, state, deleted| {
             state.end = end;
             state.progress.visible_index = state.progress.visible_index.max(batch.visible_index.unwrap_or_default());
             state.progress.uploaded = batch.uploaded.unwrap_or(state.progress.uploaded);
+
             if !batch.entries.is_empty() {
                 let mut insert = conn.prepare_cached(INSERT)?;
                 for (first, entry) in batch.entries {
@@ -151,6 +153,7 @@ impl Writer {
             if !batch.delete.is_empty() {
                 *deleted = delete_rows(conn, batch.delete, state)?;
             }
+
             if let Some(term) = promised {
                 conn.prepare_cached("UPDATE identity SET promised_term = ?1")?.execute([term.0 as i64])?;
                 state.amend(|ledger| ledger.identity.promised_term = term);
@@ -300,6 +303,7 @@ impl Writer {
         let mut state = self.state.clone();
         let mut deleted = Vec::new();
         state.commits += 1;
+
         let shared = Arc::clone(&self.shared);
         let mut is_logged = false;
         let committed = self.transaction(doing, |conn| {
@@ -310,10 +314,12 @@ impl Writer {
             }
             state.save(conn)
         });
+
         if committed.is_err() && is_logged {
             shared.index_cache.lock().undo_deletion(&deleted);
         }
         committed?;
+
         self.watermark.advance(&state);
         self.shared.inventory.write().advance(state.clone(), &deleted);
         self.state = state;
@@ -331,6 +337,7 @@ impl Writer {
         if let Some(error) = netsy_runtime::simulation::disk_error() {
             return Err(Error::io(self.shared.dir.database(), doing, error));
         }
+
         let outcome = {
             let _gate = self.checkpointer.state().gate.lock();
             self.conn.prepare_cached("BEGIN IMMEDIATE").and_then(|mut begin| begin.execute([])).and_then(|_| {
@@ -340,6 +347,7 @@ impl Writer {
                 Ok((value, began.elapsed()))
             })
         };
+
         match outcome {
             Ok((value, synced)) => {
                 self.last_sync = synced;
@@ -416,6 +424,7 @@ pub(crate) fn check_contiguous(
         check("term", entry.term.0, end.term.0, entry.term >= end.term)?;
         check("revision", entry.revision.0 as u64, end.revision.0 as u64, entry.revision >= end.revision)?;
         check("number of mutations", 0, 1, !entry.mutations.is_empty())?;
+
         if entry.term > end.term {
             runs.push(TermRun { term: entry.term, first_index: entry.index });
         }

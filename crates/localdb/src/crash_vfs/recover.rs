@@ -36,9 +36,11 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
     if !undo.exists() {
         return Ok(());
     }
+
     let mut by_inode = HashMap::new();
     find_files(&root, &mut by_inode)?;
     find_files(&undo, &mut by_inode)?;
+
     let mut dirs = Vec::new();
     for item in fs::read_dir(&undo)? {
         let path = item?.path();
@@ -52,11 +54,13 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
             dirs.push(path);
         }
     }
+
     for record in dirs {
         let lines = fs::read_to_string(&record)?;
         // An unterminated line describes a change that never happened.
         let whole = lines.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let lines: Vec<&str> = whole.lines().collect();
+
         let kept = match loss {
             Loss::All => 0,
             Loss::Some { seed } => {
@@ -67,6 +71,7 @@ pub fn drop_unsynced(root: &Path, loss: Loss) -> io::Result<()> {
             undo_dir_change(line)?;
         }
     }
+
     fs::remove_dir_all(&undo)?;
     remove_shared_memory(&root)
 }
@@ -88,6 +93,7 @@ fn undo_content(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io
     if records.is_empty() {
         return Ok(());
     }
+
     let permissions = path.metadata()?.permissions();
     if permissions.readonly() {
         let writable = fs::Permissions::from_mode(permissions.mode() | 0o600);
@@ -95,14 +101,17 @@ fn undo_content(path: &Path, records: &[OldBytes], loss: Loss, inode: u64) -> io
     }
     let file = File::options().read(true).write(true).open(path)?;
     file.set_permissions(permissions)?;
+
     let kept = match loss {
         Loss::All => Vec::new(),
         Loss::Some { seed } => sectors_kept(&file, records, seed ^ inode)?,
     };
+
     for record in records.iter().rev() {
         file.write_all_at(&record.bytes, record.at)?;
         file.set_len(record.length)?;
     }
+
     let length = file.metadata()?.len();
     for (at, bytes) in kept {
         let available = length.saturating_sub(at).min(bytes.len() as u64) as usize;
@@ -137,11 +146,13 @@ fn undo_dir_change(line: &str) -> io::Result<()> {
     let path = |at: usize| {
         words.get(at).and_then(|word| unhex(word)).ok_or_else(|| io::Error::other(format!("undo record {line:?}")))
     };
+
     // The last line's change may not have happened, in which case there is nothing to undo.
     let gone_is_fine = |outcome: io::Result<()>| match outcome {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,
     };
+
     match words.first().copied().unwrap_or_default() {
         "created" => gone_is_fine(fs::remove_file(path(1)?)),
         "folder" => gone_is_fine(fs::remove_dir_all(path(1)?)),

@@ -113,6 +113,7 @@ impl Root {
                 format!("renamed {} {} {kept}\n", hex(from), hex(to))
             }
         };
+
         self.locked(|| {
             count_operation();
             match change {
@@ -121,10 +122,12 @@ impl Root {
                 }
                 _ => {}
             }
+
             let record = self.dir_record(dir)?;
             let mut file = File::options().create(true).append(true).open(&record)?;
             let before = file.metadata()?.len();
             file.write_all(line.as_bytes())?;
+
             let outcome = make();
             if outcome.is_err() {
                 file.set_len(before)?;

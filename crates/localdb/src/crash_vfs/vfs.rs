@@ -56,6 +56,7 @@ pub fn register() -> io::Result<&'static str> {
         if default.is_null() {
             return None;
         }
+
         // SAFETY: a registered VFS is valid for as long as the process runs; we copy it.
         let mut ours = unsafe { *default };
         ours.zName = c"netsy-crash".as_ptr();
@@ -63,10 +64,12 @@ pub fn register() -> io::Result<&'static str> {
         ours.pNext = std::ptr::null_mut();
         ours.xOpen = Some(open);
         ours.xDelete = Some(delete);
+
         // SAFETY: leaked, so valid for as long as the process runs.
         let code = unsafe { ffi::sqlite3_vfs_register(Box::leak(Box::new(ours)), 0) };
         (code == ffi::SQLITE_OK).then_some(Default(default))
     });
+
     match default {
         Some(_) => Ok(VFS_NAME),
         None => Err(io::Error::other("SQLite has no default file layer, or refused ours")),
@@ -149,16 +152,19 @@ unsafe extern "C" fn open(
         | ffi::SQLITE_OPEN_MAIN_JOURNAL
         | ffi::SQLITE_OPEN_SUPER_JOURNAL
         | ffi::SQLITE_OPEN_WAL;
+
     // SAFETY: `file` has space for our header and the default VFS's file; the other arguments are forwarded unchanged.
     unsafe {
         let ours = file.cast::<OurFile>();
         (*ours).base.pMethods = std::ptr::null();
         (*ours).tracked = std::ptr::null_mut();
+
         let default = default();
         let open_real = || match (*default).xOpen {
             Some(open) => open(default, name, real(file), flags, flags_out),
             None => ffi::SQLITE_CANTOPEN,
         };
+
         let path = if flags & TRACKED == 0 { None } else { path_of(name) };
         let code = match path {
             None => open_real(),
@@ -175,6 +181,7 @@ unsafe extern "C" fn open(
                 }
             },
         };
+
         if !(*real(file)).pMethods.is_null() {
             (*ours).base.pMethods = &METHODS;
         }
@@ -207,11 +214,13 @@ unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sy
             None => ffi::SQLITE_IOERR_DELETE,
         }
     };
+
     // SAFETY: SQLite passes a C string.
     let Some(path) = (unsafe { path_of(name) }) else { return delete_real() };
     let outcome = (|| {
         let Some((root, path)) = root_of(&path)? else { return Ok(delete_real()) };
         let Some(kept) = root.kept_name(&path) else { return Ok(delete_real()) };
+
         let dir = parent(&path)?;
         let code = root.change_name(dir, &DirChange::Removed { path: &path, kept }, || Ok(delete_real()))?;
         if code == ffi::SQLITE_OK && sync_dir != 0 {
@@ -219,6 +228,7 @@ unsafe extern "C" fn delete(_vfs: *mut ffi::sqlite3_vfs, name: *const c_char, sy
         }
         Ok::<_, io::Error>(code)
     })();
+
     outcome.unwrap_or_else(|e| {
         report("deleting", &path, &e);
         ffi::SQLITE_IOERR_DELETE

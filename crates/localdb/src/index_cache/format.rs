@@ -109,12 +109,14 @@ impl RowCodec {
             encode_varint((difference << 1 ^ difference >> 63) as u64, out);
         }
         out.extend(checksum.to_le_bytes());
+
         let key = row.key.unwrap_or_default();
         let shared = key.iter().zip(&self.key).take_while(|(new, old)| new == old).count();
         encode_varint(shared as u64, out);
         encode_varint((key.len() - shared) as u64, out);
         out.extend_from_slice(&key[shared..]);
         key.clone_into(&mut self.key);
+
         if row.is_record() {
             out.extend_from_slice(row.value.unwrap_or_default());
         }
@@ -127,10 +129,12 @@ impl RowCodec {
             *column = column.wrapping_add((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
         }
         let checksum = bytes.try_get_u64_le().ok()?;
+
         let shared = decode_varint(bytes).ok()?;
         let rest = decode_varint(bytes).ok()?;
         self.key.truncate(shared as usize);
         self.key.extend_from_slice(bytes.split_off(..rest as usize)?);
+
         let [position, index, term, time, revision, sub, kind, create, version, lease, value_bytes] = self.columns;
         let mut row = Columns {
             head: RowHead {
@@ -149,6 +153,7 @@ impl RowCodec {
             value_bytes: value_bytes as u64,
             value: None,
         };
+
         if row.is_record() {
             row.value = Some(bytes.split_off(..value_bytes as usize)?);
         }
