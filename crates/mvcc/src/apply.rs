@@ -85,6 +85,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
     if let Some(record) = mutation.as_record() {
         return effects.record(record).map_err(|error| error.to_string());
     }
+
     let full = |e: Error| e.to_string();
     match mutation {
         Mutation::Put { key, value, create_revision, version, lease } => {
@@ -94,12 +95,14 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             if lease.0 != 0 && !effects.store.lessor.contains(*lease) {
                 return Err(format!("a put names lease {lease}, which does not exist"));
             }
+
             // Copy the value, so that the cache does not keep a large receive buffer alive.
             let cached = Bytes::copy_from_slice(value);
             let is_copied =
                 effects.store.is_copying() && *version > 1 && *create_revision <= effects.store.head.revision;
             let first = is_copied.then_some((*create_revision, *version));
             let numbers = effects.put(key.clone(), value.clone(), cached, *lease, first).map_err(full)?;
+
             if numbers != (*create_revision, *version) {
                 let (create, times) = numbers;
                 return Err(format!(

@@ -119,12 +119,15 @@ impl<T> Block<T> {
             Ordering::Greater => return Err(0),
             Ordering::Equal => {}
         }
+
         let suffix = &key[shared..];
         let wanted = head(suffix);
         let mut low = self.heads.partition_point(|h| *h < wanted);
+        // A head identifies a suffix of up to 7 bytes exactly, so no bytes need comparing.
         if suffix.len() < 8 {
             return if self.heads.get(low) == Some(&wanted) { Ok(low) } else { Err(low) };
         }
+
         let mut high = low;
         while high < self.heads.len() && self.heads[high] == wanted {
             high += 1;
@@ -150,6 +153,7 @@ impl<T> Block<T> {
                 self.shorten_prefix(shared);
             }
         }
+
         let suffix = &key[self.prefix.len()..];
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
         reserve(&mut self.suffixes, suffix.len());
@@ -157,11 +161,13 @@ impl<T> Block<T> {
         self.suffixes.resize(old_len + suffix.len(), 0);
         self.suffixes.copy_within(start..old_len, start + suffix.len());
         self.suffixes[start..start + suffix.len()].copy_from_slice(suffix);
+
         for end in &mut self.ends[at..] {
             *end += suffix.len() as u32;
         }
         reserve(&mut self.ends, 1);
         self.ends.insert(at, (start + suffix.len()) as u32);
+
         reserve(&mut self.heads, 1);
         self.heads.insert(at, head(suffix));
         reserve(&mut self.items, 1);

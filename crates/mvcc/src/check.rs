@@ -82,6 +82,7 @@ fn check_duplicates(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
             }
         }
     }
+
     let mut puts: BTreeSet<&[u8]> = BTreeSet::new();
     for op in ops {
         let Some(Request::RequestTxn(txn)) = &op.request else { continue };
@@ -94,6 +95,7 @@ fn check_duplicates(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
         puts = join(puts, join(then_puts, else_puts));
         deletes = deletes.union(then_deletes).union(else_deletes);
     }
+
     for op in ops {
         if let Some(Request::RequestPut(put)) = &op.request
             && (deletes.contains(&put.key) || !puts.insert(&put.key))
@@ -101,6 +103,7 @@ fn check_duplicates(ops: &[RequestOp]) -> Result<Touched<'_>, Error> {
             return Err(Error::DuplicateKey);
         }
     }
+
     Ok((puts, deletes))
 }
 

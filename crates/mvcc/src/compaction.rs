@@ -38,6 +38,7 @@ impl Store {
     pub fn compact_index(&mut self, budget: usize, through: Revision, logged: LogIndex) -> CompactStep {
         let budget = budget.max(1);
         let mut removed = Vec::new();
+
         let (from, floor) = match self.compaction.pass.take() {
             Some(pass) => pass,
             None => {
@@ -52,6 +53,7 @@ impl Store {
                 (Box::default(), floor)
             }
         };
+
         let Self { index, cache, compaction, ledger, .. } = self;
         let next = index.compact(&from, budget, floor, |version| {
             cache.remove(version.slot, version.position);
@@ -59,6 +61,7 @@ impl Store {
             removed.push(version.position);
             compaction.versions += 1;
         });
+
         match next {
             Some(next) => self.compaction.pass = Some((next, floor)),
             None => self.compaction.finished = floor,

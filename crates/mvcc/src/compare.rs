@@ -74,6 +74,7 @@ impl Compares<'_> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let store = self.store;
         let mut none = true;
+
         if let Some(key) = range.single() {
             self.budget.spend()?;
             if let Some(version) = store.index.get(key).and_then(|versions| versions.at(self.at)) {
@@ -97,6 +98,7 @@ impl Compares<'_> {
                     other => ControlFlow::Break(other),
                 }
             });
+
             if let Some(error) = unreadable {
                 return Err(error);
             }
@@ -104,6 +106,7 @@ impl Compares<'_> {
                 return stopped;
             }
         }
+
         if !none {
             return Ok(true);
         }
@@ -138,6 +141,7 @@ impl Compares<'_> {
             }
             None => Ordering::Equal,
         };
+
         Ok(accepts(compare.result, ordering))
     }
 }

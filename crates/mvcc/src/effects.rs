@@ -130,9 +130,11 @@ impl<'a> Effects<'a> {
     ) -> Result<(Revision, i64), Error> {
         self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
         self.begin_change();
+
         let position = self.position();
         let mut version = Version::put(position, self.main, lease);
         (version.create, version.version) = first.unwrap_or((version.create, version.version));
+
         let store = &mut *self.store;
         store.ledger.add(position, &key, value.len());
         version.slot = store.cache.insert(position, cached.clone());
@@ -140,6 +142,7 @@ impl<'a> Effects<'a> {
             // Nothing reads a copy of etcd yet, so the value is needed only until its own row is stored.
             store.cache.supersede(version.slot, position, position);
         }
+
         let mut create = version.create;
         let mut times = version.version;
         let before = store.index.push(&key, version, |version, before| {
@@ -151,6 +154,7 @@ impl<'a> Effects<'a> {
             times = version.version;
         });
         let before = before.filter(Version::is_live);
+
         if let Some(before) = &before {
             store.cache.supersede(before.slot, before.position, position);
             if before.lease.0 != 0 && before.lease != lease {
@@ -160,6 +164,7 @@ impl<'a> Effects<'a> {
         if lease.0 != 0 {
             store.lessor.attach(lease, &key);
         }
+
         let prev = before.map(|before| store.kv(key.clone(), &before));
         self.events.push(Event {
             kind: EventKind::Put,
@@ -188,17 +193,20 @@ impl<'a> Effects<'a> {
     pub(crate) fn tombstone(&mut self, key: Bytes, before: Option<Version>) -> Result<(), Error> {
         self.charge(DELETE_FRAME_BYTES + key.len())?;
         self.begin_change();
+
         let position = self.position();
         let store = &mut *self.store;
         let gone = Version::delete(position, self.main);
         store.index.push(&key, gone, |_, _| {});
         store.ledger.add(position, &key, 0);
+
         if let Some(before) = &before {
             store.cache.supersede(before.slot, before.position, position);
             if before.lease.0 != 0 {
                 store.lessor.detach(before.lease, &key);
             }
         }
+
         let prev = before.map(|before| store.kv(key.clone(), &before));
         self.events.push(Event {
             kind: EventKind::Delete,

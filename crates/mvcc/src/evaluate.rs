@@ -42,11 +42,14 @@ impl Store {
     ) -> Result<Evaluated, Error> {
         check_request(request, self.config.txn_ops_max)?;
         self.check_alarms(request)?;
+
         let bytes_max = self.config.entry_bytes_max;
         let mut allowance = Allowance::new(&self.config);
         let mut effects =
             Effects::new(self, usize::from(!matches!(request, WriteRequest::Txn(_))), bytes_max).by(writer);
         let mut outcome = run(&mut effects, request, values, &mut allowance);
+
+        // The first run discarded range results, so a second run must collect them.
         if outcome.is_ok() && allowance.is_exceeded {
             drop(outcome);
             effects.abort();
@@ -54,6 +57,7 @@ impl Store {
             allowance = Allowance::UNLIMITED;
             outcome = run(&mut effects, request, values, &mut allowance);
         }
+
         match outcome.and_then(|outcome| effects.check_quotas().map(|()| outcome)) {
             Ok(outcome) => {
                 let done = effects.commit(term, now, None);
@@ -214,6 +218,7 @@ pub(crate) fn delete_range(
         }
     };
     effects.check_deletes(&keys)?;
+
     let mut deleted = 0;
     let mut prevs = Vec::new();
     for key in keys {

@@ -167,6 +167,7 @@ impl Histories {
         mut dropped: impl FnMut(&Version),
     ) -> Remaining {
         let gone = |v: &Version| !v.is_live() && v.main < floor;
+
         if let Some(older) = self.lists.get_mut(newest.history as usize) {
             let up_to = older.partition_point(|v| v.main <= floor);
             let keep_from = if newest.main <= floor {
@@ -181,6 +182,7 @@ impl Histories {
             }
             self.shrink(newest);
         }
+
         if newest.history == NO_HISTORY && gone(newest) {
             dropped(newest);
             return Remaining::Nothing;
@@ -325,6 +327,7 @@ impl KeyIndex {
             self.record(LeafLocation { branch: 0, leaf: 0 }, None, Some(&version));
             return None;
         };
+
         let leaf = self.branches[place.branch].leaves.item_mut(place.leaf)?;
         match leaf.find(key) {
             Ok(at) => {
@@ -353,9 +356,11 @@ impl KeyIndex {
         if !leaf.needs_split(LEAF_KEYS_MAX) {
             return;
         }
+
         // Split only the last key off the last leaf, so that sequential inserts leave full leaves.
         let mut tail = leaf.split_off(if last { leaf.len() - 1 } else { leaf.len() / 2 });
         tail.tally = leaf.tally.split_off(tail.items().iter().filter(|version| version.is_live()).count());
+
         if place.leaf == 0 {
             // The first leaf may hold keys below its separator, so update that.
             let first = leaf.key(0).to_vec();
@@ -364,6 +369,7 @@ impl KeyIndex {
         }
         let start = tail.key(0).to_vec();
         branch.leaves.insert(place.leaf + 1, &start, tail);
+
         if branch.leaves.needs_split(BRANCH_LEAVES_MAX) {
             let len = branch.leaves.len();
             let last = place.branch + 1 == self.branches.len();
@@ -445,12 +451,14 @@ impl KeyIndex {
                 None => leaf.len(),
                 Some(stop) => leaf.find(stop).map_or_else(|at| at, |at| at + usize::from(range.single().is_some())),
             };
+
             for n in start..stop {
                 let Some(newest) = leaf.item(n) else { break };
                 if let ControlFlow::Break(b) = each(leaf.key(n), Versions { newest, histories: &self.histories }) {
                     return Some(b);
                 }
             }
+
             if stop < leaf.len() {
                 return None;
             }
@@ -480,10 +488,12 @@ impl KeyIndex {
                 place = self.next_leaf(place)?;
                 at = 0;
             }
+
             let leaf = self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)?;
             // The smallest key after this leaf's keys.
             next = leaf.key(leaf.len() - 1).to_vec();
             next.push(0);
+
             while versions < STEP_VERSIONS_MAX
                 && let Some(newest) = leaf.item_mut(at)
             {
@@ -501,9 +511,11 @@ impl KeyIndex {
                     Remaining::More => {}
                 }
             }
+
             if at < leaf.len() {
                 next = leaf.key(at).to_vec();
             }
+
             self.merge_or_remove_leaf(place);
             if scanned >= budget || versions >= STEP_VERSIONS_MAX {
                 return Some(next.into());

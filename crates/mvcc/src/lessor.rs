@@ -291,6 +291,7 @@ impl Lessor {
         // A grant that becomes visible later in this check is still new at the next one.
         let (_, visible) = *self.check.insert(self.check.filter(|(at, _)| *at == now_ms).unwrap_or((now_ms, visible)));
         let again = now_ms.saturating_add(EXPIRE_RETRY_MS);
+
         let mut over = Vec::new();
         let mut last = None;
         while over.len() < max {
@@ -303,6 +304,7 @@ impl Lessor {
             if self.read_timer(id) {
                 continue;
             }
+
             let is_new = self.is_new(id);
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             if is_new {
@@ -310,6 +312,7 @@ impl Lessor {
                 self.extend(id, seconds, now_ms);
                 continue;
             }
+
             lease.due_ms = Some(again);
             self.due.insert((again, id));
             over.push(id);

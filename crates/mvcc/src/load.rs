@@ -69,6 +69,7 @@ impl Store {
                 got: row.revision,
             });
         }
+
         match row.what {
             RowMutation::Put { key, create_revision, version, lease } => {
                 self.load_put(&row, key, (create_revision, version, lease), value)?;
@@ -76,6 +77,7 @@ impl Store {
             RowMutation::Delete { key } => self.load_delete(&row, key),
             RowMutation::Other(mutation) => self.load_other(&row, mutation, value)?,
         }
+
         self.loaded = row.position;
         self.head.index = row.index;
         self.head.term = row.term;
@@ -107,6 +109,7 @@ impl Store {
                 loaded.compact, end.compact_revision, end.revision
             ));
         }
+
         self.head = Mark {
             index: end.last_index,
             term: end.last_term,
@@ -116,6 +119,7 @@ impl Store {
         };
         self.visible = self.head;
         self.visible_records = self.head_records.clone();
+
         self.ledger.loaded_compaction = end.compact_revision;
         // An earlier process, or the writer of the snapshot, may have deleted any superseded row.
         self.superseded.deleted_through = end.last_index;
@@ -138,6 +142,7 @@ impl Store {
                 row.position
             ));
         }
+
         let mut new = Version::put(row.position, row.revision, lease);
         new.create = create;
         new.version = version;
@@ -146,6 +151,7 @@ impl Store {
         {
             new.slot = self.cache.insert(row.position, value);
         }
+
         if let Some(before) = self.index.push(key, new, |_, _| {}) {
             // Compaction removes only a key's oldest rows, so the remaining versions must be consecutive. A
             // migration that copies etcd again continues after a tombstone with a version from before this revision.
@@ -159,14 +165,17 @@ impl Store {
                     row.position, before.version, before.create
                 ));
             }
+
             self.cache.supersede(before.slot, before.position, row.position);
             if before.lease.0 != 0 && before.lease != lease {
                 self.lessor.detach(before.lease, key);
             }
         }
+
         if lease.0 != 0 {
             self.lessor.attach(lease, key);
         }
+
         self.cache.set_written_through(row.position);
         Ok(())
     }
@@ -189,6 +198,7 @@ impl Store {
                 self.writer.set(row.index, row.revision, position, record.value);
                 return Ok(());
             }
+
             let replaced = Arc::make_mut(&mut self.head_records).apply(record, position);
             self.dead(
                 row,
@@ -198,6 +208,7 @@ impl Store {
             self.superseded.record_bytes += mutation.payload_bytes();
             return Ok(());
         }
+
         match mutation {
             Mutation::Put { key, value: inline, create_revision, version, lease } => {
                 let value = value.or_else(|| Some(Bytes::copy_from_slice(inline)));

@@ -31,6 +31,7 @@ impl Store {
     ) -> Result<(Evaluated, Vec<PlanConflict>), Error> {
         let WritePlanRequest { writes, skip_conflicts } = &plan.request;
         self.check_alarms_for(writes.iter().any(|write| !write.delete), !writes.is_empty())?;
+
         let mut accepted = Vec::with_capacity(writes.len());
         let mut conflicts = vec![];
         for (index, write) in (0..).zip(writes) {
@@ -42,12 +43,14 @@ impl Store {
         if !conflicts.is_empty() && !skip_conflicts {
             accepted.clear();
         }
+
         let bytes_max = self.config.entry_bytes_max;
         let mut effects = Effects::new(self, accepted.len() + 2, bytes_max).by(writer);
         if let Err(error) = run(&mut effects, &accepted) {
             effects.abort();
             return Err(error);
         }
+
         let done = effects.commit(term, now, None);
         let evaluated = Evaluated {
             entry: done.entry,

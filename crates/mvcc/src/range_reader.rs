@@ -131,6 +131,7 @@ impl RangeReader {
         let (order, target) = check_range(request)?;
         let filters = Filters::of(request);
         let limit = usize::try_from(request.limit).ok().filter(|l| *l > 0).unwrap_or(usize::MAX);
+
         let in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
         let fetch = if filters.is_some() || (order != SortOrder::None && !in_key_order) {
             usize::MAX
@@ -140,6 +141,7 @@ impl RangeReader {
             // As in etcd, a sort target without a sort order sorts only the first `limit + 1` keys.
             limit.saturating_add(1)
         };
+
         Ok(Self {
             range: KeyRange::new(&request.key, &request.range_end),
             requested: (request.revision > 0).then_some(Revision(request.revision)),
@@ -170,6 +172,7 @@ impl RangeReader {
         if self.done {
             return Ok(true);
         }
+
         let at = match &self.started {
             Some(started) => started.at,
             None => {
@@ -179,6 +182,7 @@ impl RangeReader {
                 at
             }
         };
+
         if let Some(key) = self.range.single() {
             if let Some(version) = store.index.get(key).and_then(|versions| versions.at(at)) {
                 self.count = 1;
@@ -191,10 +195,12 @@ impl RangeReader {
             self.done = true;
             return Ok(true);
         }
+
         let after = self.after.take();
         let range = std::mem::replace(&mut self.range, KeyRange::new(&[], &[]));
         let mut cost = 0;
         let mut stopped_at = None;
+
         if self.collected < self.fetch {
             self.reserve(keys_budget);
             let mut chunk = BytesMut::new();
@@ -214,6 +220,7 @@ impl RangeReader {
                 if stops { ControlFlow::Break(key.to_vec()) } else { ControlFlow::Continue(()) }
             });
         }
+
         // The keys past the limit are only counted.
         if self.collected == self.fetch && cost < keys_budget.max(1) {
             let after = stopped_at.as_deref().or(after.as_deref());
@@ -222,6 +229,7 @@ impl RangeReader {
             cost += counted.cost;
             stopped_at = counted.stopped_at.map(KeyParts::to_vec);
         }
+
         self.range = range;
         self.scanned += cost;
         self.done = stopped_at.is_none();
@@ -229,6 +237,7 @@ impl RangeReader {
             // `own_bytes` does not count spare capacity.
             self.kvs.shrink_to_fit();
         }
+
         if let Some(key) = stopped_at {
             self.after = Some(key.into());
             if let Some(started) = self.started.as_mut().filter(|s| s.pin.is_none()) {

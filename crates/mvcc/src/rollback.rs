@@ -45,6 +45,7 @@ impl Store {
                 }
             }
         }
+
         while self.dead_rows.back().is_some_and(|d| d.by >= index) {
             self.dead_rows.pop_back();
         }

@@ -45,9 +45,11 @@ impl TxnReader {
             // A transaction with writes must go to `evaluate`. Treat it like an operation of unknown type.
             return Err(Error::KeyNotFound);
         }
+
         let path = Compares { store, at, values, budget: &mut budget }.path(txn)?;
         let ops = branch(txn, &path, &mut 0);
         check_ops(ops, &path, &mut 1, (at, store.visible.compact), &|_| Ok(()))?;
+
         let mut ranges = Vec::with_capacity(ops.len());
         let mut lowest = at;
         for op in ops {
@@ -58,6 +60,7 @@ impl TxnReader {
                 }
             }
         }
+
         let pin = Some(store.pins.pin(lowest));
         let succeeded = path.first().copied().unwrap_or(false);
         let allowance = Allowance::new(&store.config);
@@ -73,18 +76,22 @@ impl TxnReader {
             range.keep_at_most(self.allowance.bytes);
             // Allow one key more than the budget, to detect that it is exceeded.
             let done = range.step(store, left.min(self.budget.saturating_add(1)))?;
+
             let scanned = range.scan_cost() - before;
             self.budget = self.budget.checked_sub(scanned).ok_or(Error::TooManyOps)?;
             left = left.saturating_sub(scanned);
             if !done {
                 return Ok(false);
             }
+
             self.allowance.spend(range)?;
             self.next += 1;
             if left == 0 && self.next < self.ranges.len() {
                 return Ok(false);
             }
         }
+
+        // The first run discarded range results, so a second run must collect them.
         if self.allowance.is_exceeded {
             self.ranges.iter_mut().for_each(RangeReader::restart_if_discarded);
             self.measured_bytes = self.allowance.total;
@@ -93,6 +100,7 @@ impl TxnReader {
             self.allowance = Allowance::UNLIMITED;
             return Ok(false);
         }
+
         self.pin = None;
         Ok(true)
     }

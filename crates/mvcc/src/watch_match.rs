@@ -130,6 +130,7 @@ impl Matcher {
             self.exact.insert(key, group);
             return group;
         }
+
         let mut at = self.root;
         while let Some(group) = at.and_then(|at| self.groups[at as usize].as_ref()) {
             let child = match range.cmp(&group.range) {
@@ -142,6 +143,7 @@ impl Matcher {
         if let Some(found) = at {
             return found;
         }
+
         let group = self.new_group(range);
         let (less, greater) = self.split(self.root.unwrap_or(NONE), group);
         let left = self.merge(less, group);

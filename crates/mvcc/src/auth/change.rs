@@ -76,6 +76,7 @@ impl AuthState {
         let mut settings = AuthSettings { revision, ..self.settings.clone() };
         let protect_root = |is_root: bool| ensure(!(is_root && self.is_enabled()), AuthError::InvalidManagement);
         let set_user = |name: &str, user: &User| self.user_records(name, Some(user), format);
+
         let mut records = match change {
             AuthChange::Enable { .. } if self.is_enabled() => return Ok(vec![]),
             AuthChange::Disable if !self.is_enabled() => return Ok(vec![]),
@@ -152,6 +153,7 @@ impl AuthState {
                 role.change_records(name, &[at], None, revision, format)
             }
         };
+
         records.push((SETTINGS.to_owned(), settings.encode_to_vec()));
         Ok(records)
     }

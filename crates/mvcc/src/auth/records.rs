@@ -83,17 +83,20 @@ impl Role {
             let value = record::Role { create_revision: revision, permissions: vec![permission.clone()] };
             (grant_name::permission(name, number), value.encode_to_vec())
         };
+
         if !self.numbers.is_empty() || (format == RecordFormat::PerGrant && self.permissions().is_empty()) {
             let next = self.numbers.iter().max().map_or(0, |last| last.saturating_add(1));
             let removed = removed.iter().filter_map(|&at| self.numbers.get(at));
             let removed = removed.map(|&number| (grant_name::permission(name, number), vec![]));
             return removed.chain(added.map(|permission| grant(next, permission))).collect();
         }
+
         let kept = self.permissions().iter().enumerate().filter(|(at, _)| removed.binary_search(at).is_err());
         let mut permissions: Vec<_> = kept.map(|(_, permission)| permission.clone()).collect();
         if let Some(added) = added {
             permissions.insert(permissions.partition_point(|other| other.key <= added.key), added.clone());
         }
+
         match format {
             RecordFormat::Inline => vec![role_record(name, Some(&record::Role { create_revision, permissions }))],
             RecordFormat::PerGrant => {

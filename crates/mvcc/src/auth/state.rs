@@ -122,6 +122,7 @@ impl AuthState {
         } else if (Record { name, value }) != Record::NO_OP {
             return Err(RecordError::UnknownKind);
         }
+
         Ok(self.set_row(Record { name, value }, row))
     }
 
