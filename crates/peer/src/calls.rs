@@ -66,11 +66,13 @@ impl Caller {
             Sent::Full(message) => Box::pin(self.send_later(message, deadline)).await?,
         };
         call.sent = true;
+
         let received = match timeout_at(deadline, &mut response).await {
             // The request finished in time, and its response is still arriving.
             Err(_) if self.response_started(call.id) => Ok(response.await),
             received => received,
         };
+
         match received {
             Err(_) => Err(NoResponse::Deadline.into()),
             // The sender was dropped with the call table, so the connection has ended.
@@ -313,11 +315,13 @@ impl CallServer {
             while self.is_full() {
                 self.call_ended.notified().await;
             }
+
             let request = match inbox.next::<CallRequest>().await {
                 Ok(Some(request)) => request,
                 Ok(None) => return Lost::Broken("the peer closed its request stream".to_owned()),
                 Err(lost) => return lost,
             };
+
             match request.kind {
                 Some(call_request::Kind::Forward(forward)) => {
                     if let Err(lost) = self.begin(request.id, forward) {
@@ -353,14 +357,17 @@ impl CallServer {
             token: forward.token,
             trace: forward.trace,
         };
+
         let (abort, registration) = AbortHandle::new_pair();
         if !self.running.lock().insert(id, abort, bytes) {
             return Err(Lost::Malformed(format!("call {id} was started twice")));
         }
+
         let this = self.clone();
         let work = AssertUnwindSafe(async move { this.handler.forward(&this.remote, request).await }).catch_unwind();
         let work = netsy_runtime::schedulable(Abortable::new(work, registration));
         let this = self.clone();
+
         self.tasks.spawn(Box::pin(async move {
             let reply = match work.await {
                 // The call was cancelled.
@@ -379,6 +386,7 @@ impl CallServer {
                     })
                 }
             };
+
             let outcome = match reply {
                 ForwardReply::Answer(bytes) => this.send_parts(id, bytes).await.map(forwarded::Outcome::Answer),
                 ForwardReply::Status(status) => Some(forwarded::Outcome::Status(status)),
@@ -387,6 +395,7 @@ impl CallServer {
             if outcome.is_some() {
                 this.respond(id, Forwarded { outcome }).await;
             }
+
             this.running.lock().remove(id);
             this.call_ended.notify_one();
         }));

@@ -271,6 +271,7 @@ impl Keepalive {
                     self.times.after
                 }
             };
+
             let now = Instant::now();
             if let Some(ping_pong) = &mut self.ping_pong
                 && self.pinged.is_none()
@@ -280,6 +281,7 @@ impl Keepalive {
             }
             self.timer.as_mut().reset(now + next);
         }
+
         // The pong counts as a read, so it resets the silence.
         if let (Some(ping_pong), Some(pinged)) = (&mut self.ping_pong, self.pinged)
             && let Poll::Ready(Ok(_)) = ping_pong.poll_pong(cx)

@@ -65,6 +65,7 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
             return wire::Resting { leave: None, left, keeps_vote: true }.encode_to_vec().into();
         }
     };
+
     let delegating = wire::Delegating { kind: Some(kind) }.encode_to_vec();
     [delegating, record_in(message).map(encode_destination).unwrap_or_default()].concat().into()
 }

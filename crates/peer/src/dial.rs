@@ -47,9 +47,11 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
     let mut last_error: Option<DialError> = None;
     // The address that worked last comes first in each round.
     let mut preferred = String::new();
+
     loop {
         let mut round = addresses.borrow_and_update().clone();
         if round.is_empty() {
+            // Check again under the lock, because `set_address_lists` starts no task while `is_dialing` is set.
             let mut is_dialing = slot.is_dialing.lock();
             if slot.addresses.borrow().is_empty() {
                 *is_dialing = false;
@@ -57,6 +59,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
             }
             continue;
         }
+
         round.sort_by_key(|address| *address != preferred);
         let is_other = |now: &[String]| now.len() != round.len() || now.iter().any(|one| !round.contains(one));
         let dialled = tokio::select! {
@@ -68,6 +71,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
             }
             dialled = dial_any(&hub, &slot, &round) => dialled,
         };
+
         let was_up = dialled.is_ok();
         match dialled {
             Ok((address, link, mut connection)) => {
@@ -76,6 +80,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
                 // This is etcd's message, which startup scripts wait for.
                 tracing::info!(event = "peer_outgoing_begun", peer = %node_id, address, version, software, "established TCP streaming connection with remote peer");
                 last_error = None;
+
                 let since = Instant::now();
                 let lost = tokio::select! {
                     biased;
@@ -87,6 +92,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
                 };
                 let lost = lost.unwrap_or(Lost::Closed("its task was ended".into()));
                 tracing::info!(event = "peer_outgoing_ended", peer = %slot.node_id, address, %lost, "connection lost");
+
                 // Reconnect immediately, unless connections keep being short-lived.
                 let lasted = since.elapsed() >= hub.config.backoff_max;
                 short_lived = if lasted { 0 } else { short_lived.saturating_add(1) };
@@ -108,6 +114,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
                 hub.unreachable(&slot, error);
             }
         }
+
         tokio::select! {
             biased;
             () = tokio::time::sleep(backoff(&hub, failures)) => {}
@@ -155,12 +162,14 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     let stream = connect_to(hub.tls.as_ref(), address, hub.config.connect_timeout).await?;
     let deadline = Instant::now() + hub.config.greeting_timeout;
     let handshake_error = |error: String| DialError::Greeting { address: address.to_owned(), error };
+
     let addr = match &stream {
         Stream::Tcp(tcp) => tcp.peer_addr().map_err(|e| handshake_error(e.to_string()))?,
         Stream::Unix(_) | Stream::Simulated(_) => Address::UNIX,
     };
     prepare(&stream, hub.config.keepalive_after + hub.config.keepalive_timeout)
         .map_err(|e| handshake_error(e.to_string()))?;
+
     let too_late = || handshake_error(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
     let socket = match &hub.tls {
         None => Socket::Plain(stream),
@@ -175,6 +184,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
             socket
         }
     };
+
     let wire = Wire::new(socket);
     let (requests, h2) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -187,6 +197,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         .handshake::<_, Bytes>(wire.clone())
         .await
         .map_err(|e| handshake_error(e.to_string()))?;
+
     let tasks = Tasks::new();
     let session = Outbox::new(hub.config.backlog_bytes_max, hub.config.message_bytes_max);
     let times = KeepaliveTimes { after: hub.config.keepalive_after, timeout: hub.config.keepalive_timeout };
@@ -197,6 +208,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
         Box::new(move |took| hub.handler.event(PeerEvent::RoundTrip { node_id: node_id.clone(), took }))
     };
     let driver = Driver::new(Io::Client(h2), wire, tasks.clone(), None, session.clone(), times, Some(round_trip));
+
     let (handshake_done_send, handshake_done) = oneshot::channel();
     let established = Arc::new(Mutex::new(None));
     let opening = Opening {
@@ -210,6 +222,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     };
     let work = opening.run(tasks.clone(), session, handshake_done_send);
     tasks.spawn(Box::pin(work));
+
     // A separate task, so that the end of an established connection is reported even if this future is dropped.
     let connection = netsy_runtime::spawn({
         let hub = hub.clone();
@@ -229,6 +242,7 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
             lost
         }
     });
+
     // Close the connection if this future is dropped, because nothing else would.
     let mut end_on_failure = EndOnDrop { hub: hub.clone(), tasks: Some(tasks) };
     match timeout_at(deadline, handshake_done).await {
@@ -362,12 +376,15 @@ impl Opening {
                 return;
             }
         };
+
         if handshake_done.send(Ok(link.clone())).is_err() {
             // The dial was abandoned, so nothing would notice this connection's end.
             return;
         }
+
         *self.established.lock() = Some(link.clone());
         self.hub.up(&self.slot, &link);
+
         if let (Some(client_side), (response, message_bytes_max)) = (link.client_side.get(), calls_inbox) {
             let caller = client_side.caller.clone();
             let ended = tasks.clone();
@@ -380,6 +397,7 @@ impl Opening {
             }));
         }
         tasks.spawn(Box::pin(reverse::serve(self.hub.clone(), link.clone(), self.requests.clone())));
+
         let lost = receive(session_inbox, &link.remote, &self.hub.handler).await;
         tasks.end(lost);
     }
@@ -391,6 +409,7 @@ impl Opening {
     ) -> Result<(Arc<Link>, Inbox, (h2::client::ResponseFuture, usize)), DialError> {
         let config = &self.hub.config;
         let handshake_error = |error: String| DialError::Greeting { address: self.address.clone(), error };
+
         let (response, send) = open_call(&self.requests, SESSION_PATH, self.hub.handler.cluster_uid())
             .await
             .map_err(|e| handshake_error(e.to_string()))?;
@@ -398,6 +417,7 @@ impl Opening {
             .push(&hello(&self.hub.local, &self.slot.node_id, &config.software))
             .map_err(|e| handshake_error(e.to_string()))?;
         tasks.spawn_vital(pump(session.clone(), send, false));
+
         let response = response.await.map_err(|e| handshake_error(e.to_string()))?;
         if response.status() != http::StatusCode::OK {
             return Err(handshake_error(format!(
@@ -405,6 +425,7 @@ impl Opening {
                 response.status()
             )));
         }
+
         let mut inbox = Inbox::new(response.into_body(), config.message_bytes_max);
         let reply = inbox
             .next::<SessionFrame>()
@@ -413,10 +434,12 @@ impl Opening {
             .ok_or_else(|| handshake_error("it ended the session".to_owned()))?;
         let remote = validate_welcome(&self.slot.node_id, &self.address, self.addr, reply)?;
         self.hub.handler.admit(&remote).await.map_err(handshake_error)?;
+
         let (calls_response, calls_send) =
             open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| handshake_error(e.to_string()))?;
         let calls = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
         tasks.spawn_vital(pump(calls.clone(), calls_send, false));
+
         let link = Arc::new(Link {
             id: self.hub.next_link(),
             remote: Arc::new(remote),

@@ -298,6 +298,7 @@ fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorHeartbeat, InvalidMe
         None => None,
         Some(primary) => Some((term_from_wire(primary.term)?, process_from_wire(primary.process)?)),
     };
+
     let nodes = beat
         .nodes
         .into_iter()
@@ -310,6 +311,7 @@ fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorHeartbeat, InvalidMe
             })
         })
         .collect::<Result<_, InvalidMessage>>()?;
+
     let quorum_lost = match beat.quorum_lost {
         None => None,
         Some(lost) => Some(QuorumLost {
@@ -318,6 +320,7 @@ fn beat_from_wire(beat: wire::ElectorBeat) -> Result<ElectorHeartbeat, InvalidMe
             missing: node_ids(lost.missing)?,
         }),
     };
+
     Ok(ElectorHeartbeat {
         elector: process_from_wire(beat.elector)?,
         address: beat.address,

@@ -54,6 +54,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     let mut connections = JoinSet::new();
     let pending_handshakes = PendingHandshakes::default();
     let full = LogRateLimit::default();
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -65,6 +66,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
             // Above the cap, a dismissed connection has yet to release its descriptor.
             accepted = listeners.accept(), if connections.len() <= hub.config.connections_max => accepted,
         };
+
         match accepted {
             Ok(connection) => {
                 let addr = connection.remote;
@@ -80,6 +82,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
                         "too many peer connections are open"
                     );
                 }
+
                 if !refused {
                     connections.spawn(netsy_runtime::schedulable(serve(
                         hub.clone(),
@@ -94,6 +97,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
             }
         }
     }
+
     drop(listeners);
     // Evict unfinished handshakes, or shutdown would wait for their timeout.
     while pending_handshakes.evict_oldest() {}
@@ -120,6 +124,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake)
         handshaken = timeout_at(deadline, accept_handshake(&hub, connection)) => handshaken,
         () = pending.evicted() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };
+
     let stops = hub.stopping.borrow().is_some();
     match handshaken {
         Err(_) => tracing::debug!(%addr, "a connection to the peer port did not complete its handshake in time"),
@@ -159,6 +164,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
         None => (Socket::Plain(connection.stream), None),
         Some(tls) => tls.accept(connection, &hub.dialed_addresses()).await?,
     };
+
     let mut first = None;
     if hub.tls.as_ref().is_some_and(PeerTls::is_by_url) {
         match socket.read_u8().await {
@@ -175,6 +181,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
             }
         }
     }
+
     let wire = Wire::new(socket).starting_with(first);
     let mut builder = h2::server::Builder::new();
     builder
@@ -184,6 +191,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX);
+
     let mut handshake = pin!(builder.handshake::<_, Bytes>(wire.clone()));
     let drained = wire.clone();
     let h2 = poll_fn(move |cx| {
@@ -217,12 +225,14 @@ async fn drive(
         pending,
         state: Mutex::new(State::default()),
     });
+
     let accept: Accept = {
         let accepting = accepting.clone();
         Box::new(move |request, respond| accepting.accept(request, respond))
     };
     let times = KeepaliveTimes { after: hub.config.keepalive_after, timeout: hub.config.keepalive_timeout };
     let driver = Driver::new(Io::Server(h2), wire, tasks.clone(), Some(accept), session, times, None);
+
     tasks.spawn(Box::pin({
         let accepting = accepting.clone();
         async move {
@@ -232,6 +242,7 @@ async fn drive(
             }
         }
     }));
+
     let leaving = {
         let accepting = accepting.clone();
         move |lost: &Lost| {
@@ -257,6 +268,7 @@ async fn drive(
             Lost::Closed("a panic in its task, which is a bug".into())
         }
     };
+
     // Dropping the state also fails whoever waits for an offer.
     let State { link, .. } = std::mem::take(&mut *accepting.state.lock());
     match link {
@@ -400,6 +412,7 @@ impl Accepting {
             Err(_) => return self.tasks.end(Lost::Closed("timed out waiting for Hello".into())),
             Ok(_) => None,
         };
+
         let validated = match first {
             None => Err(no_hello(&config.software)),
             Some(_) if self.hub.stopping.borrow().is_some() => Err(stopping(&self.hub.local, &config.software)),
@@ -409,6 +422,7 @@ impl Accepting {
             Ok(accepted) => accepted,
             Err(refusal) => return self.refuse(refusal),
         };
+
         if let Some((theirs, own)) =
             cluster_uid.zip(self.hub.handler.cluster_uid()).filter(|(theirs, own)| theirs != own)
         {
@@ -423,6 +437,7 @@ impl Accepting {
         if let Err(reason) = self.hub.handler.admit(&remote).await {
             return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason, &config.software));
         }
+
         let Some(slot) = self.hub.slot_or_new(&remote.node_id) else {
             tracing::warn!(
                 event = "peer_names_full",
@@ -434,6 +449,7 @@ impl Accepting {
         if !self.pending.complete() {
             return self.tasks.end(evicted());
         }
+
         let remote = Arc::new(remote);
         // An error means that the connection has ended, which its driver notices.
         if self.session.push(&SessionFrame { kind: Some(session_frame::Kind::Welcome(welcome)) }).is_err() {
@@ -447,6 +463,7 @@ impl Accepting {
             software = remote.software,
             "another node connected"
         );
+
         let link = Arc::new(Link {
             id: self.hub.next_link(),
             remote: remote.clone(),
@@ -458,6 +475,7 @@ impl Accepting {
         });
         self.state.lock().link = Some(link.clone());
         self.hub.up(&slot, &link);
+
         let lost = receive(inbox, &remote, &self.hub.handler).await;
         self.tasks.end(lost);
     }

@@ -108,6 +108,7 @@ impl Outbox {
         if length > self.message_bytes_max {
             return Err(SendError::TooLarge);
         }
+
         let total = PREFIX_BYTES + length;
         let (offset, pump) = {
             let mut inner = self.inner.lock();
@@ -119,12 +120,14 @@ impl Outbox {
             if inner.queued > self.backlog_bytes_max / 2 && inner.queued + total > self.backlog_bytes_max {
                 return Err(SendError::Full);
             }
+
             put(&mut inner);
             inner.queued += total;
             let offset = inner.pushed;
             inner.pushed += total as u64;
             (offset, inner.pump.take())
         };
+
         if let Some(pump) = pump {
             pump.wake();
         }
@@ -284,6 +287,7 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Lost::Broken(error.to_string()))),
             }
+
             let queued = match outbox.poll_queued(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Queued::Bytes(queued)) => queued,
@@ -301,6 +305,7 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_
                     return Poll::Ready(None);
                 }
             };
+
             stream.reserve_capacity(queued.min(PIECE_BYTES_MAX));
             let mut capacity = stream.capacity();
             if capacity == 0 {
@@ -314,6 +319,7 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_
                     continue;
                 }
             }
+
             let piece = outbox.take(capacity.min(PIECE_BYTES_MAX));
             if piece.is_empty() {
                 continue;
@@ -324,6 +330,7 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_
         }
     })
     .await;
+
     outbox.close();
     lost
 }

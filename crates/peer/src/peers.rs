@@ -95,18 +95,21 @@ impl Peers {
         let hub = &self.0.hub;
         let mut named: BTreeMap<NodeId, Vec<String>> = nodes.into_iter().collect();
         named.remove(&hub.local.node_id);
+
         for slot in hub.slots() {
             if !named.contains_key(&slot.node_id) && !slot.addresses.send_replace(vec![]).is_empty() {
                 // The dialing task closes the connection.
                 tracing::debug!(peer = %slot.node_id, "no longer dialing the peer");
             }
         }
+
         for (node_id, addresses) in named {
             let Some(slot) = hub.slot_or_new(&node_id) else {
                 tracing::error!(event = "peer_not_called", peer = %node_id, "not dialing the peer: too many node IDs are known");
                 continue;
             };
             slot.addresses.send_if_modified(|now| std::mem::replace(now, addresses.clone()) != addresses);
+
             let mut is_dialing = slot.is_dialing.lock();
             if !std::mem::replace(&mut *is_dialing, true) {
                 drop(is_dialing);

@@ -245,6 +245,7 @@ impl<In: Message + Default> FrameReceiver<In> {
                 Body::Ended(lost) => break Err(lost.clone()),
             }
         };
+
         if let Err(lost) = &outcome {
             self.body = Body::Ended(lost.clone());
             self.outbox.close();

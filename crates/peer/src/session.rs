@@ -57,10 +57,12 @@ pub(crate) fn validate_hello(
         );
         return Err(refuse(refusal::Kind::Version, text, software));
     };
+
     let malformed = |what: &str| refuse(refusal::Kind::Malformed, format!("the Hello is not valid: {what}"), software);
     let node_id = NodeId::new(hello.node_id).map_err(|e| malformed(&e.to_string()))?;
     let incarnation = token(&hello.incarnation).map(Incarnation).ok_or_else(|| malformed("no incarnation"))?;
     let session = token(&hello.session).map(Session).ok_or_else(|| malformed("no session"))?;
+
     if hello.cluster_id != local.cluster_id {
         let text = format!(
             "{} belongs to cluster {:?}, and {node_id} to {}: one of them has the wrong configuration or address",
@@ -70,6 +72,7 @@ pub(crate) fn validate_hello(
         );
         return Err(refuse(refusal::Kind::Cluster, text, software));
     }
+
     let identity = |text: String| refuse(refusal::Kind::Identity, text, software);
     if let Some(certified) = certified {
         check_identity(certified, &local.cluster_id, &node_id).map_err(identity)?;
@@ -84,6 +87,7 @@ pub(crate) fn validate_hello(
     if node_id == local.node_id {
         return Err(identity(format!("two nodes have the name {node_id}: give each a unique node id")));
     }
+
     let welcome = Welcome {
         version,
         node_id: local.node_id.as_str().to_owned(),
@@ -133,6 +137,7 @@ pub(crate) fn validate_welcome(
                     text: format!("the node there is {}, not {expected}", escaped(&welcome.node_id)),
                 });
             }
+
             Ok(Remote {
                 node_id: expected.clone(),
                 incarnation: token(&welcome.incarnation)
