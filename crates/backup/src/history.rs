@@ -28,6 +28,7 @@ pub async fn scan_changes(
     mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
     timeline.progress.begin("reading history");
+
     let mut visited = Position(0);
     let mut causes = Causes::default();
     let consume = async |batch: Batch| -> Result<()> {
@@ -43,6 +44,7 @@ pub async fn scan_changes(
     };
     let stretches =
         scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
+
     match stretches.last().map(|(_, last)| &last.gap) {
         Some(None) => Ok(stretches.iter().map(|(_, stretch)| stretch.range).collect()),
         gap => Err(timeline.unavailable(Point::Latest, gap.cloned().flatten()).await),

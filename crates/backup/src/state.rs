@@ -115,6 +115,7 @@ impl State {
             };
             return;
         }
+
         self.key_changes += u64::from(row.mutation.is_key_change());
         match row.mutation {
             Mutation::Put { ref key, ref value, create_revision, version, lease } if key.starts_with(prefix) => {

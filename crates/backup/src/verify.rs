@@ -25,15 +25,18 @@ pub struct Verified {
 /// Reads every snapshot and all of the log that a restore can use.
 pub async fn verify(timeline: &Timeline) -> Result<Verified> {
     check_parts(timeline).await?;
+
     timeline.progress.begin("replaying");
     let (stretches, keys) = load(timeline, async |output| timeline.replay_all(&output).await).await?;
     let gaps = gaps(timeline, &stretches).await?;
+
     let latest = stretches.last().filter(|(_, last)| last.gap.is_none());
     if latest.is_some_and(|(_, last)| last.is_partial_copy()) {
         let reason = "its latest state cannot be restored, because the migration from etcd has not copied all keys: use \
                       etcd, or verify after the copy has ended";
         return Err(Error::unusable(timeline.name(), reason));
     }
+
     if let Some((start, last)) = latest
         && timeline.catalog().await?.bases.last().is_some_and(|newest| start_of(newest).seq > *start)
     {
@@ -45,6 +48,7 @@ pub async fn verify(timeline: &Timeline) -> Result<Verified> {
             return Err(Error::unusable(timeline.name(), reason));
         }
     }
+
     Ok(Verified {
         ranges: stretches.iter().map(|(_, stretch)| stretch.range).collect(),
         keys: latest.map(|_| keys),
@@ -64,11 +68,13 @@ async fn load<T>(timeline: &Timeline, produce: impl AsyncFnOnce(Output) -> Resul
 /// Reads each part once, and continues past damaged ones.
 async fn check_parts(timeline: &Timeline) -> Result<()> {
     timeline.progress.begin("reading snapshots");
+
     let mut seen = HashSet::new();
     let mut missing = vec![];
     for snapshot in timeline.catalog().await?.bases.into_iter().flatten() {
         let mut unread = SnapshotManifest::clone(&snapshot);
         unread.parts.retain(|part| seen.insert(part.key.clone()));
+
         while !unread.parts.is_empty() {
             let mut parts = load_snapshot(timeline.log.bucket().clone(), &unread);
             let mut read = 0;
@@ -83,6 +89,7 @@ async fn check_parts(timeline: &Timeline) -> Result<()> {
             unread.parts.drain(..read);
         }
     }
+
     // Garbage collection deletes a manifest before its parts.
     let remaining = timeline.snapshots().await?;
     for key in missing {

@@ -78,12 +78,14 @@ pub async fn follow(
             }
             Err(error) => Err(error),
         };
+
         match ended {
             Err(Error::Read(ReadError::Store(error))) if error.is_retryable() => report(Followed::Failed(error.into())),
             Err(error) if last.is_none() => return Err(error),
             Err(error) => report(Followed::Failed(error)),
             Ok(()) => {}
         }
+
         sleep(PASS_INTERVAL).await;
     }
 }

@@ -195,14 +195,17 @@ impl Run<'_, '_> {
                 None => Error::unusable(source.name(), "its cluster has not uploaded anything yet: try again"),
             });
         };
+
         let end = start_of(base);
         let before_gap = previous.map(|previous| previous.end).filter(|previous| previous.seq < end.seq);
         if before_gap.is_some_and(|previous| end.last_index < previous.last_index) {
             return Err(self.head.other_history(source));
         }
+
         if let Some(snapshot) = base {
             self.copier.copy_snapshot(snapshot).await?;
         }
+
         self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
         if has_plaintext && base.is_some() {
             self.done.copied.plaintext_before = Some(end.revision);
@@ -210,6 +213,7 @@ impl Run<'_, '_> {
             let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
             self.done.copied.skipped_before = skips_points.then_some(end.revision);
         }
+
         let mut stretches = previous.map(|previous| previous.stretches.clone()).unwrap_or_default();
         stretches.push((end.seq, end.seq));
         Ok((BackupState { end, end_checksum: None, taken_at: UnixMillis(0), stretches, log_bytes: 0 }, plan))

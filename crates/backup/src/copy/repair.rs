@@ -127,6 +127,7 @@ impl Run<'_, '_> {
     /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
     pub(super) async fn repair(&mut self, backup: &Timeline, verification: Verification) -> Result<()> {
         let (Some(state), source) = (&self.head.state, self.copier.source) else { return Ok(()) };
+
         let theirs = source.catalog().await?;
         let own = backup.catalog().await?;
         let originals = originals(&theirs);
@@ -140,6 +141,7 @@ impl Run<'_, '_> {
         if suspects.is_empty() {
             return Ok(());
         }
+
         self.check_history(&theirs, state).await?;
         source.progress.begin("checking the backup");
         let check = |key: String| async move { (damage(&**backup.log.bucket(), &key).await, key) };

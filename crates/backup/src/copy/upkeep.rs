@@ -68,6 +68,7 @@ pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> 
     let Some(state) = &backup.backup else { return Ok(()) };
     let own = backup.log.list_chunks(FIRST_SEAL_MAX).await?.chunks;
     let segments = copier.source.log.list(ChunkSeq(0)).await?.segments;
+
     for segment in segments.into_iter().filter(|segment| segment.last < state.end.seq) {
         let chunks = own.iter().skip(own.partition_point(|chunk| chunk.seq < segment.first));
         let chunks: Vec<_> =
@@ -76,6 +77,7 @@ pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> 
         if chunks.is_empty() || copier.source.left_out.lock().contains(&key) {
             continue;
         }
+
         let merge = async {
             copier.copy_small([key]).await?;
             check_segment(&copier.target, segment).await?;

@@ -248,27 +248,32 @@ impl Target {
             created_at: now(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         };
+
         let (sender, mut receiver) = mpsc::channel(1);
         let produce = async move {
             let send = async |rows: Result<_, Unrestorable>| {
                 let rows = rows.map_err(|reason| Error::unusable(source.name(), reason))?;
                 sender.send(Ok(rows)).await.map_err(|_| Error::Cancelled)
             };
+
             let point = source.pin(rewriter.state.at);
             send(rewriter.first_rows(random_bytes()?)).await?;
             let consume = async |batch: Batch| send(rewriter.key_rows(batch.into_rows())).await;
             scan(progress, async |output| source.scan(point, output).await, consume).await?;
             send(rewriter.last_rows()).await?;
+
             // The snapshot's manifest follows, and must not land among another restore's objects.
             let current = ClusterObject::read(&*self.bucket).await?.map(|(_, version)| version);
             progress.begin("verifying the snapshot");
             if current == self.version { Ok(()) } else { Err(self.taken()) }
         };
+
         let rows = stream::poll_fn(|context| receiver.poll_recv(context));
         let options = SnapshotOptions::default();
         let write = async {
             Ok(write_snapshot_with_schema(&self.bucket, spec, rows, None, options, LEVEL.schema_version()).await?)
         };
+
         let ((), snapshot) = tokio::try_join!(produce, write)?;
         Ok((covers, snapshot.manifest().rows_bytes()))
     }
@@ -313,6 +318,7 @@ impl Target {
             kept: None,
             extra: Default::default(),
         };
+
         manifest.raise_feature_level(LEVEL);
         if let Some(voters_elect) = self.voters_elect {
             manifest.set_restored_voters_elect(voters_elect);
@@ -321,6 +327,7 @@ impl Target {
             Some(import) => import.record(&mut manifest),
             None => manifest.set_restored(),
         }
+
         Ok(manifest)
     }
 }

@@ -72,6 +72,7 @@ impl<'a> Rewriter<'a> {
         {
             return Err(Unrestorable::Migrating { state: migration.state_name() });
         }
+
         let mut mutations = vec![];
         for (&id, lease) in &self.state.leases {
             mutations.push(Mutation::LeaseGrant { id, ttl_seconds: lease.ttl_seconds });
@@ -79,6 +80,7 @@ impl<'a> Rewriter<'a> {
                 mutations.push(Mutation::LeaseCheckpoint { id, remaining_seconds: lease.remaining_seconds });
             }
         }
+
         // The new cluster may be held at feature level 2.
         let records = inline_grants(&self.state.records).map_err(|error| Unrestorable::AuthRecord(error.into()))?;
         for (name, value) in &records {
@@ -91,6 +93,7 @@ impl<'a> Rewriter<'a> {
             }
             mutations.push(Record { name, value: &value }.into());
         }
+
         let time = now();
         mutations.into_iter().map(|mutation| self.place(Revision(1), time, 0, mutation)).collect()
     }

@@ -58,6 +58,7 @@ impl Timeline {
         }
         let (first, last) = window(&samples, time);
         let until = catalog.bases.get(last).map(|base| start_of(base).seq);
+
         let mut crossings = Crossings::new(time);
         let mut gap = None;
         let mut reached = None;
@@ -66,9 +67,11 @@ impl Timeline {
             if reached.is_some_and(|reached| log.seq <= reached) {
                 continue;
             }
+
             if let Some(snapshot) = base {
                 crossings.begin(snapshot.last_index, Moment::of_snapshot(snapshot));
             }
+
             let plan = catalog.plan(log.seq);
             let mut pieces = self.log.read(plan.objects);
             while let Some(piece) = pieces.try_next().await? {
@@ -84,6 +87,7 @@ impl Timeline {
                     return Ok((crossings, gap));
                 }
             }
+
             if plan.gap.is_some() && !crossings.is_past() {
                 crossings.interrupt();
                 gap = plan.gap;
@@ -200,16 +204,19 @@ impl Crossings {
         // The present follows the last entry, which exposes a clock that is still ahead.
         Run::extend(&mut current.after, UnixMillis(now.max(time).0.saturating_add(CLOCK_SKEW_MAX_MS)));
         all.push(current);
+
         let fits = |at: &usize| {
             all[..=*at].windows(2).all(|pair| Run::are_in_order(pair[0].before, pair[1].before))
                 && all[*at..].windows(2).all(|pair| Run::are_in_order(pair[0].after, pair[1].after))
         };
         let fitting: Vec<_> = (0..all.len()).filter(fits).collect();
+
         let ambiguous_from = |at: usize| match all[at..].iter().find_map(|crossing| crossing.cut) {
             Some((_, moment)) => Cut::Ambiguous(moment.revision),
             None => Cut::Missing,
         };
         let (&[at], true) = (&fitting[..], all.len() <= CROSSINGS_MAX) else { return ambiguous_from(0) };
+
         // If the next entries are ahead of those that follow them, they may have been written before the time.
         let is_doubtful = |run: Run| run.first.0.saturating_sub(run.earliest.0) > STEP_BACK_MAX_MS;
         match all[at].cut {

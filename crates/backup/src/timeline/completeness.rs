@@ -95,14 +95,17 @@ impl Claims {
             Some(ClusterObject::Manifest(manifest)) => Some(&**manifest),
             None => None,
         };
+
         // A damaged lock records nothing, and a restore does not need it.
         let lock = retried(bucket, || bucket.get(layout::ELECTOR)).await?;
         let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok());
+
         let fields = lock.as_ref().map(|lock| &lock.extra);
         let recorded = fields.and_then(CompleteUntil::of).map(|recorded| recorded.time);
         let reach = fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         let has_every_write =
             manifest.is_some_and(|manifest| commits_only_in_bucket(manifest) && manifest.moved_to().is_none());
+
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
             databases: manifest.map(databases).unwrap_or_default(),

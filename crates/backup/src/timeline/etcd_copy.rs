@@ -106,6 +106,7 @@ impl Timeline {
         if !copy.is_partial() && !may_precede_copy {
             return Ok(());
         }
+
         // Only the end of the copy records how far etcd had compacted.
         let later = loop {
             let objects = self.catalog().await?.plan(start_of(base).seq).objects;
@@ -114,6 +115,7 @@ impl Timeline {
                 Err(error) => drop(self.note(error)?),
             }
         };
+
         let has_ended = !matches!(later.phase, Phase::Copying(_));
         let is_whole = match point {
             Point::Revision(revision) => revision >= later.compacted,
@@ -123,6 +125,7 @@ impl Timeline {
         if has_ended && is_whole {
             return Ok(());
         }
+
         let remedy = match later.start {
             _ if !has_ended => "use etcd, or a point after the copy has ended".to_owned(),
             Some(start) => format!("choose a point from {start} on"),

@@ -52,6 +52,7 @@ impl Timeline {
         if self.allows_incomplete {
             return Ok(None);
         }
+
         let stops = [self.stop_at(points[0]).await?, self.stop_at(points[1]).await?];
         self.progress.begin("reading changes");
         let catalog = self.catalog().await?;
@@ -59,6 +60,7 @@ impl Timeline {
             base.as_ref().is_none_or(|base| stops.iter().all(|stop| stop.includes(base.last_index, base.revision)))
         };
         let Some(base) = catalog.bases.iter().rfind(precedes) else { return Ok(None) };
+
         let mut log = start_of(base);
         let plan = catalog.plan(log.seq);
         let mut pieces = self.log.read(plan.objects.clone());
@@ -68,16 +70,19 @@ impl Timeline {
         let mut shared = base.as_ref().map(|base| (base.last_index, Moment::of_snapshot(base)));
         let mut may_be_copy = false;
         let mut is_rounded = [false; 2];
+
         while !is_past && let Some(piece) = pieces.next().await {
             let mut position = log.next_position;
             let Ok(piece) = piece else { return Ok(None) };
             let Ok(known) = log.follow(&piece) else { return Ok(None) };
+
             for entry in piece.entries.iter().skip(known) {
                 self.progress.add(entry.payload_bytes());
                 let [in_first, in_second] = stops.map(|stop| stop.includes(entry.index, entry.revision));
                 is_past |= !in_first && !in_second;
                 is_rounded = [0, 1].map(|side| is_rounded[side] || stops[side].cuts(entry));
                 may_be_copy |= entry.bumped_from().is_some() || entry.mutations.iter().any(is_migration_record);
+
                 let first = position;
                 position = Position(first.0 + entry.mutations.len() as u64);
                 if in_first && in_second {
@@ -91,6 +96,7 @@ impl Timeline {
         if !is_past && plan.gap.is_some() {
             return Ok(None);
         }
+
         let is_reached = |side: usize, (index, moment): (LogIndex, Moment)| match stops[side] {
             Stop::End => true,
             Stop::Revision(revision) => revision == moment.revision || is_rounded[side],
@@ -103,6 +109,7 @@ impl Timeline {
                 (usize::from(points[0] == Point::Latest), points[0] == points[1] || points.contains(&Point::Latest))
             }
         };
+
         let shared = shared.filter(|shared| !may_be_copy && is_reached(start, *shared));
         let shortcut = base.clone().zip(shared);
         Ok(is_valid.then(|| Interval {
@@ -117,6 +124,7 @@ impl Timeline {
     /// [`scan_start`](Self::scan_start), which finds a way around damage.
     pub async fn search_start(&self, interval: &Interval, search: &mut impl Search) -> Result<Option<Moment>> {
         let Some(Shortcut { snapshot, objects, start }) = &interval.shortcut else { return Ok(None) };
+
         let mut log = snapshot.covers();
         let mut pieces = self.log.read(objects.clone());
         'log: while let Some(piece) = pieces.next().await {
@@ -133,6 +141,7 @@ impl Timeline {
             }
         }
         drop(pieces);
+
         let mut parts = load_snapshot_backwards(self.log.bucket().clone(), snapshot.clone());
         while search.needs_older()
             && let Some(rows) = parts.next().await

@@ -82,10 +82,12 @@ impl Timeline {
     /// Lists nothing, as long as `cluster.json` is readable.
     pub(crate) async fn open_unchecked(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let unusable = |reason: &str| Err(Error::unusable(bucket.describe(), reason));
+
         let mut damage = vec![];
         let opened_at = now();
         let object = ClusterObject::read(&*bucket).await;
         let found = object.as_ref().ok().and_then(Option::as_ref).map(|(object, _)| object.clone());
+
         let (cluster_id, backup) = match object {
             Ok(Some((ClusterObject::Manifest(manifest), _))) => (Some(manifest.cluster_id), None),
             Ok(Some((ClusterObject::Placeholder(placeholder), _))) => match placeholder.holds {
@@ -109,11 +111,13 @@ impl Timeline {
         let Some(cluster_id) = cluster_id else {
             return unusable("it holds no netsy cluster or backup: check the bucket and the key prefix");
         };
+
         if let Some(ClusterObject::Manifest(manifest)) = &found
             && let Some((keyring, state)) = bucket.keyring().zip(manifest.encryption())
         {
             keyring.expect(state);
         }
+
         let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
         let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
         let moved_to = match found {
@@ -231,6 +235,7 @@ impl Timeline {
             }
             let plan = catalog.plan(start);
             reached = Some(plan.last);
+
             let first = match (base, plan.objects.first()) {
                 (Some(snapshot), _) => Moment::of_snapshot(snapshot),
                 (None, Some(object)) => beginning(&self.read(*object).await?),
@@ -243,6 +248,7 @@ impl Timeline {
                     break;
                 }
             }
+
             let mut copy = EtcdCopy::default();
             if first.revision <= Revision(1) {
                 copy = self.read_past_copy(copy, plan.objects, start_of(base).last_index).await?;

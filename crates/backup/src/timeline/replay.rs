@@ -165,6 +165,7 @@ impl Timeline {
     /// `None`: the snapshot cannot be read, and the caller must choose from a new catalog.
     async fn replay(&self, mut catalog: Catalog, base: &Base, stop: Stop, output: &Output) -> Result<Option<Replayed>> {
         output.send(Batch::Begin(base.clone())).await?;
+
         let mut first = Moment::default();
         let mut copy = EtcdCopy::default();
         if let Some(snapshot) = base {
@@ -181,6 +182,7 @@ impl Timeline {
             }
             copy.end_snapshot(snapshot.revision);
         }
+
         let range = Range { first, last: first };
         let log = start_of(base);
         let mut replayed = Replayed {
@@ -192,6 +194,7 @@ impl Timeline {
             copy,
             gap: None,
         };
+
         loop {
             let plan = catalog.plan(replayed.log.seq);
             let obstacle = match (self.follow(plan.objects, stop, &mut replayed, output).await, plan.gap) {
@@ -199,6 +202,7 @@ impl Timeline {
                 (Ok(()), Some(gap)) if !replayed.passed_point => gap,
                 (done, _) => return done.map(|()| Some(replayed)),
             };
+
             if !self.note(obstacle.clone())? {
                 return Ok(Some(Replayed { gap: Some(obstacle), ..replayed }));
             }
@@ -218,11 +222,13 @@ impl Timeline {
                 let first = beginning(&piece);
                 replayed.range = Range { first, last: first };
             }
+
             let new = piece.entries.get(known..).unwrap_or_default();
             let entries: Vec<_> =
                 new.iter().take_while(|entry| stop.includes(entry.index, entry.revision)).cloned().collect();
             replayed.passed_point = entries.len() < new.len();
             replayed.is_rounded = new.get(entries.len()).is_some_and(|entry| stop.cuts(entry));
+
             for entry in &entries {
                 replayed.copy.see(entry);
             }
