@@ -83,7 +83,7 @@ mod tests {
             ("off", "off", false),
             ("info, netsy-node = Warning,", "info,netsy_node=warn", false),
             ("netsy_node::watch", "error,netsy_node::watch=trace", false),
-            ("netsy::import", "error,crate::import=trace", false),
+            ("netsy::import", "error,netsy::import=trace", false),
             ("warn,h2=debug", "warn,h2=debug", false),
             ("inof", "info,inof=trace", true),
             ("level=debug", "info,level=debug", true),

@@ -88,7 +88,7 @@ impl Streams {
         tokio::select! {
             biased;
             () = send => {}
-            () = self.receive_from_primary(driver,stream, receiver) => {}
+            () = self.receive_from_primary(driver, stream, receiver) => {}
         }
     }
 
