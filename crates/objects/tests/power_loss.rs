@@ -200,3 +200,23 @@ async fn large_objects_are_synced_incrementally() {
     upload.finish().await.expect("the end");
     assert!(fs.unsynced_max() <= MIB / 2, "{} bytes at once", fs.unsynced_max());
 }
+
+#[tokio::test]
+async fn a_repeated_delete_is_durable() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = BucketConfig::file(dir.path());
+    let fs = SimFs::new();
+    let before = bucket(&fs, &config).await.expect("a bucket");
+    for key in ["log/1", "log/2"] {
+        before.create(key, Bytes::from_static(b"chunk")).await.expect("created");
+    }
+
+    // The first attempt got this far.
+    fs.remove(&dir.path().join("log/1")).expect("removed");
+    before.delete("log/1").await.expect("deleted");
+
+    for seed in 0..SEEDS_PER_CUT * 4 {
+        let after = bucket(&fs.after_power_cut(seed), &config).await.expect("a bucket");
+        assert!(after.get("log/1").await.expect("read").is_none(), "seed {seed}");
+    }
+}

@@ -287,13 +287,15 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
         let path = root.path_of(key);
         // Without the lock, a swap that has passed its comparison could recreate the deleted object.
         let _lock = root.lock(key, lock_timeout).map_err(|e| BucketError::outcome_unknown("delete", key, e))?;
+        // An earlier attempt may have removed the file and failed before the sync, so an absent file is synced too.
+        dirs.extend(path.parent().map(Path::to_path_buf));
         match root.fs.stat(&path) {
             Ok(stat) if stat.is_dir => continue,
             Err(e) if absent(&e) => continue,
             _ => {}
         }
         match root.fs.remove(&path) {
-            Ok(()) => dirs.extend(path.parent().map(Path::to_path_buf)),
+            Ok(()) => {}
             Err(e) if absent(&e) => {}
             Err(e) => return Err(BucketError { kind: ErrorKind::Unclear, ..unchanged_error("delete", key, &e) }),
         }
