@@ -591,6 +591,10 @@ fn a_stopping_primary_waits_briefly_for_its_delegation() {
             bench.receipt(2, 2, 11);
         }
         bench.advance(150);
+        if !can_delegate {
+            // The successor does not run the election that it was asked for, so the Elector does.
+            bench.advance(210);
+        }
         assert_eq!(bench.election_terms(), [term]);
     }
 }

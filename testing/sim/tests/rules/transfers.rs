@@ -157,6 +157,8 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.swap = Some(BucketResult::Unknown);
     bench.handle(Event::MovePrimary(Some(node(1))));
+    assert_eq!(bench.engine.may_create(Term(5)), Creating::Paused, "the successor is to run the election");
+    bench.advance(210);
     assert_eq!(bench.engine.may_create(Term(5)), Creating::No, "it promised the next term to itself, the Elector");
     // Without object storage, writes continue.
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
