@@ -8,6 +8,7 @@ use common::{Effort, Versions};
 use netsy_fakestore::BUCKET;
 use netsy_fakestore::real::RealServer as Server;
 use netsy_objects::probe::{ProbeFailed, probe};
+use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_objects::{Bucket, BucketConfig, Encryption, Provider, open};
 
 /// A small workload, because SeaweedFS queues contending writers, for seconds if there are many.
@@ -67,6 +68,12 @@ async fn old_seaweedfs_conforms_but_is_refused_for_its_version() {
     let buckets = open(&config(&server)).await.unwrap();
     assert_eq!(probed(&server).await.unwrap_err().check, "the store's version");
     assert_empty(&*buckets.data).await;
+
+    // For ten seconds after its start, this version stalls writes while it waits for volume servers.
+    let ready = create_resolved(&*buckets.data, "ready", "ready".into(), &|found| found == b"ready").await;
+    assert!(matches!(ready, Ok(Resolved::Mine(_))), "{ready:?}");
+    buckets.data.delete("ready").await.unwrap();
+
     common::conforms(buckets.data, FEW, Versions::OfContent).await;
 }
 
