@@ -179,7 +179,7 @@ async fn operator_commands_authenticate_with_a_password() {
     etcdctl.run(&["put", "key", "value"]);
     etcdctl.run(&["user", "add", "root:secret"]);
     etcdctl.run(&["auth", "enable"]);
-    for command in [&["cluster", "set", "--copies-min=1"][..], &["export", &file]] {
+    for command in [&["cluster", "set", "--copies-min=1"][..], &["export", &file, "--without-auth"]] {
         let run = |login: &[&str]| server.command(&[command, &[&endpoint], login].concat());
         assert!(run(&[]).is_err());
         assert!(run(&["--user=root:wrong"]).unwrap_err().contains("authentication failed"));

@@ -87,7 +87,7 @@ async fn a_prefix_that_is_deleted_under_load_is_refilled() {
         server.stop().await;
         std::fs::remove_dir_all(server.data_dir()).unwrap();
     }
-    start_together(servers).await;
+    recover_without_disks(servers).await;
     assert_eq!(keys(&servers[0], "load/").await, live);
 }
 

@@ -1,6 +1,6 @@
 //! MemberAdd, MemberPromote, MemberUpdate and MemberRemove.
 
-use super::members::{Members, assert_refused, member, member_at, voters};
+use super::members::{Members, assert_refused, member, member_at, recover_without_disks, voters};
 use super::outages::cached_voters;
 use crate::cluster::metrics;
 use netsy_api::etcdserverpb::{
@@ -152,7 +152,7 @@ async fn a_process_that_was_not_added_cannot_join_or_take_a_running_members_name
     members.servers[0].stop().await;
     let mut replacement = member("Member-0", "http", &[]);
     replacement.options_mut().env.push(members.storage());
-    replacement.start_again().await;
+    recover_without_disks(std::slice::from_mut(&mut replacement)).await;
     assert!(replacement.client().await.get("key").await.is_some());
 }
 

@@ -24,6 +24,13 @@ async fn peer_urls(server: &Server) -> Vec<String> {
     listed.unwrap().into_inner().members.into_iter().flat_map(|member| member.peer_ur_ls).collect()
 }
 
+/// Makes the member give up its vote when it stops, so that empty disks resume the cluster without an operator.
+fn scale_to_zero(server: &mut Server) {
+    let config = server.data_dir().with_file_name("scale-to-zero.json");
+    std::fs::write(&config, r#"{ "replication": { "keep_vote_on_stop": false } }"#).unwrap();
+    server.options_mut().env.push(("NETSY_CONFIG".into(), config.display().to_string()));
+}
+
 #[tokio::test]
 async fn members_with_a_store_each_form_no_cluster_until_they_share_one() {
     let mut members = Members::new(3, "http", &[]);
@@ -146,6 +153,7 @@ async fn empty_disks_resume_a_cluster_under_another_ca_only_on_request() {
     let machine = |ca: &Ca| {
         let mut server = member("a", "https", &super::strs(&[ca.flags(""), ca.flags("peer-")].concat()));
         use_store(&mut server, store.path());
+        scale_to_zero(&mut server);
         server
     };
     for (round, ca) in [&cas[0], &cas[0], &cas[1]].into_iter().enumerate() {
@@ -171,6 +179,7 @@ async fn empty_disks_resume_a_cluster_under_another_ca_only_on_request() {
 #[tokio::test]
 async fn a_member_that_keeps_the_old_url_after_a_move_does_not_resume_the_old_bucket() {
     let (mut members, new) = (Members::new(3, "http", &[]), tempfile::tempdir().unwrap());
+    members.servers.iter_mut().for_each(scale_to_zero);
     members.start().await;
     members.servers[0].client().await.put("key", "value").await;
     for server in &mut members.servers {

@@ -1,6 +1,6 @@
 //! A new cluster's voters elect, so it survives during a bucket outage what etcd survives.
 
-use super::members::{Members, await_log};
+use super::members::{Members, await_log, recover_without_disks};
 use crate::cluster::metrics;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::etcdctl::Etcdctl;
@@ -224,7 +224,7 @@ async fn fail_over_restart_and_catch_up(begin_outage: fn(&Store)) {
         server.stop().await;
         std::fs::remove_dir_all(server.data_dir()).unwrap();
     }
-    cluster.members.servers.iter_mut().for_each(Server::spawn);
+    recover_without_disks(&mut cluster.members.servers).await;
     cluster.serves(0, "from the bucket").await;
     let keys = Etcdctl::new(&cluster.members.servers[0]).run(&["get", "--prefix", "after", "--keys-only"]);
     assert_eq!(keys.lines().filter(|line| !line.is_empty()).count(), 4, "{keys}");

@@ -1,6 +1,6 @@
 //! What service managers, load balancers and start-up scripts expect of etcd.
 
-use super::members::{Members, assert_refused, await_log, member};
+use super::members::{Members, assert_refused, await_log, member, recover_without_disks};
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
@@ -105,7 +105,7 @@ async fn the_bucket_may_be_named_by_an_etcd_variable() {
     replacement.options_mut().env.extend(both);
     assert_refused(&mut replacement, "have different values").await;
     replacement.options_mut().env.pop();
-    replacement.start_again().await;
+    recover_without_disks(std::slice::from_mut(&mut replacement)).await;
     assert!(replacement.client().await.get("key").await.is_some());
 }
 
