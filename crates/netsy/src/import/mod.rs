@@ -316,7 +316,10 @@ impl Import<'_> {
         // The cluster stays as durable as the one that it replaces. Up to two copies follow the number of members.
         let chosen_copies = earlier.map(|earlier| earlier.copies_min as usize).filter(|copies| *copies > 2);
         let copies_min = self.copies_min.or(chosen_copies).unwrap_or(record.members.len().min(2)) as u32;
-        let quorum = earlier.filter(|_| self.quorum < 0).map_or(self.quorum, |earlier| earlier.quorum);
+        let quorum = match earlier {
+            Some(earlier) if self.quorum < 0 => earlier.quorum,
+            _ => self.quorum,
+        };
         let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum, copies_min };
         let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };

@@ -347,7 +347,7 @@ impl Engine {
             return primary.unuploaded_after();
         }
         let has_heard_successor = self.follower.primary_store_term > self.lifecycle.last_led;
-        self.lifecycle.unuploaded_after.filter(|_| !has_heard_successor)
+        if has_heard_successor { None } else { self.lifecycle.unuploaded_after }
     }
 
     /// Whether this Primary stops with its vote, and can still upload committed entries that the object log lacks. The
