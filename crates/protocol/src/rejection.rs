@@ -14,6 +14,8 @@ pub enum Rejection {
     /// Nobody could elect the successor of a leadership transfer. A retry may succeed.
     #[error("there is currently no Elector")]
     NoElector,
+    #[error("node {0} is a learner: promote it first, or name another node")]
+    Learner(NodeId),
     #[error("a leadership transfer is in progress")]
     TransferInProgress,
     #[error("the leadership transfer timed out")]

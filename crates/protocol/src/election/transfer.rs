@@ -218,8 +218,12 @@ impl Engine {
         if self.lifecycle.transfer.is_some() {
             return self.decline_transfer(Rejection::TransferInProgress);
         }
-        if primary.successor(to.as_ref(), self.now, &self.config).is_none() {
+        let Some(successor) = primary.successor(to.as_ref(), self.now, &self.config) else {
             return self.decline_transfer(Rejection::NotCaughtUp);
+        };
+        // A Primary votes, so the transfer would promote it.
+        if self.nodes.is_held_learner(&successor) {
+            return self.decline_transfer(Rejection::Learner(successor));
         }
         if !self.can_transfer() {
             return self.decline_transfer(Rejection::NoElector);

@@ -8,6 +8,7 @@ use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, TransferReason};
 use netsy_protocol::mutant::Mutant;
+use netsy_protocol::rejection::Rejection;
 use netsy_protocol::step::Input;
 
 /// The successor that the Primary named in its leadership transfer request.
@@ -167,6 +168,22 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
     bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
     bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
+}
+
+#[test]
+fn a_requested_transfer_does_not_promote_a_learner() {
+    for held in [true, false] {
+        // With one voter, an election needs no promise, so any node could win it.
+        let mut bench = Bench::with(manifest(5, 0, &[0], 0), &[(1, 10)], 10, None, |bench| bench.elector = true);
+        bench.advance(5_000);
+        bench.engine.step(bench.now, Input::HoldLearner { node: node(1), held });
+        bench.follow(1, 1, &[(1, 10)], 10);
+
+        bench.handle(Event::MovePrimary(None));
+        let rejected = Command::Report(Report::Declined(Rejection::Learner(node(1))));
+        assert_eq!(bench.seen.contains(&rejected), held);
+        assert_eq!(bench.engine.may_create(Term(5)) == Creating::Yes, held);
+    }
 }
 
 /// Whether the Primary requested a leadership transfer because it cannot reach the bucket.
