@@ -7,6 +7,7 @@ use crate::mistakes::{Mistake, Turn};
 use crate::node::{self, boot_after, node_id};
 use crate::scenario::Fault;
 use crate::world::{World, sleep};
+use netsy_localdb::LocalDb;
 use netsy_node::{ClusterCache, Elections};
 use netsy_runtime::simulation::Simulator;
 use std::sync::Arc;
@@ -98,7 +99,10 @@ pub(crate) fn drill(world: &Arc<World>, turn: Turn, machines: u8, length: u64) {
     world.spawn(|world| async move {
         let (spare, _turn) = (world.scenario.nodes, turn);
         world.machine(spare).faults = Faults::none(spare);
-        let has_data = |machine: &usize| ClusterCache::read(&world.machine(*machine).data_dir()).is_some();
+        let has_data = |machine: &usize| {
+            let data_dir = world.machine(*machine).data_dir();
+            LocalDb::is_in(&data_dir) && ClusterCache::read(&data_dir).is_some()
+        };
         for machine in selected(&world, machines).into_iter().filter(has_data) {
             let process = Process::new(&world, spare);
             process.state.lock().mistake = Some(Mistake::Copy);
