@@ -266,7 +266,8 @@ pub enum Fault {
     StoreThrottles,
     /// Ends all object store faults.
     StoreOk,
-    /// Pauses the clients until `work`.
+    /// Pauses the clients until `work`. A start without any disk compacts the history, so the watchers that record it need
+    /// a rest before that.
     Rest,
     /// Resumes the clients.
     Work,
