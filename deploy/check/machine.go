@@ -246,8 +246,7 @@ func (at places) userData() error {
 	if err != nil {
 		return err
 	}
-	files["/var/lib/cloud/data/instance-id"] = "i-0123456789abcdef0
-"
+	files["/var/lib/cloud/data/instance-id"] = "i-0123456789abcdef0\n"
 	ownVault := strings.NewReplacer("https://vault.example.org", "http://127.0.0.1",
 		"-method=aws role=netsy-node", "-method=userpass username=node password=dummy")
 	// The program, the unit and the user are in the machine's image.
