@@ -1,4 +1,4 @@
-//! Reads and writes etcd's files. It knows no running node and no bucket.
+//! Reads and writes etcd's files. It knows no running node, and sends no request to a bucket.
 //!
 //! Each module imports only those above it in this table.
 //!
@@ -21,4 +21,4 @@ mod snapshot;
 pub use database::EtcdFile;
 pub use directory::{DatabaseHasher, EtcdDirectory, EtcdPaths};
 pub use error::Error;
-pub use snapshot::{EtcdSnapshot, KeyChange, KeyHistory, Outline};
+pub use snapshot::{EtcdSnapshot, KeyHistory, Outline};

@@ -4,9 +4,8 @@ use crate::bolt::{FilePlan, TreePlan};
 use crate::schema::{StoredLease, StoredRole, StoredUser, revision_key};
 use netsy_api::authpb::UserAddOptions;
 use netsy_api::ids::{LeaseId, LogIndex, Revision, Term};
-use netsy_api::log::RowMeta;
 use netsy_api::mvccpb::KeyValue;
-use netsy_localdb::RowMutation;
+use netsy_localdb::{KeyChange, RowMutation};
 use netsy_mvcc::auth::AuthState;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -19,9 +18,6 @@ const VALUE_FIELD: u32 = 5;
 const LEASE_FIELD: u32 = 6;
 
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// A put or a delete.
-pub type KeyChange<'a> = RowMeta<RowMutation<'a>>;
 
 /// All that a snapshot holds besides the keys.
 pub struct Outline<'a> {

@@ -56,6 +56,6 @@ pub use open::{LocalDb, OpenOptions};
 pub use progress::{LogEnd, Progress, TermRun, Uploaded};
 pub use readers::Readers;
 pub use restore::{Restore, RestoreEnd, Restored};
-pub use scan::{RowMeta, RowMutation, ScanEnd, ScanOptions};
+pub use scan::{KeyChange, RowMeta, RowMutation, ScanEnd, ScanOptions};
 pub use stable_scan::StableScan;
 pub use writer::{Batch, DELETE_ROWS_MAX, VacuumStep, Writer};

@@ -45,6 +45,9 @@ impl Default for ScanOptions<'_> {
 /// A scanned row, with or without its value.
 pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
 
+/// A put or a delete; never [`RowMutation::Other`].
+pub type KeyChange<'a> = RowMeta<'a>;
+
 /// The effect of a row.
 #[derive(Clone, Copy, Debug)]
 pub enum RowMutation<'a> {

@@ -70,8 +70,7 @@ impl Proposer {
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
 
-        let lacks_durability = self.registry.required_durability().borrow().is_some();
-        if lacks_durability && awaits_durability(&request.change) {
+        if self.registry.lacks_durability() && awaits_durability(&request.change) {
             permit.leave_window();
             Box::pin(self.wait_for_durability(&primary)).await?;
         }

@@ -7,7 +7,7 @@ use crate::host::clock::boot_millis;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::{Mutation, RowMeta};
 use netsy_api::record::Migration;
-use netsy_localdb::{RowMutation, ScanOptions};
+use netsy_localdb::{KeyChange, RowMutation, ScanOptions};
 use netsy_mvcc::auth::AuthState;
 use netsy_mvcc::{LeaseInfo, Pin};
 use std::io;
@@ -36,9 +36,6 @@ pub struct StateExport {
     state: Generation,
     _pin: Pin,
 }
-
-/// A put or a delete; never [`RowMutation::Other`].
-pub type KeyChange<'a> = RowMeta<RowMutation<'a>>;
 
 /// Lets a scan fail with either its own error or its callback's.
 struct ScanError(io::Error);

@@ -68,8 +68,7 @@ impl Node {
         to: &NodeId,
         request: Box<ForwardRequest>,
     ) -> Result<netsy_peer::Outcome, netsy_peer::CallError> {
-        let lacks_durability = self.0.registry.required_durability().borrow().is_some();
-        if lacks_durability {
+        if self.0.registry.lacks_durability() {
             Box::pin(self.announce_durability(to)).await?;
         }
 

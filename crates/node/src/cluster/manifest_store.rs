@@ -277,7 +277,11 @@ impl ManifestStore {
         let mut newest = self.newest.lock();
         let Some(manifest) = newest.as_mut() else { return };
         let Some(earlier) = manifest.encryption() else { return };
+        self.allow_plaintext(manifest, earlier);
+    }
 
+    /// Changes `manifest` and the keyring together, so that they agree on whether plaintext may be read.
+    fn allow_plaintext(&self, manifest: &mut ClusterManifest, earlier: EncryptionState) {
         let state = EncryptionState { plaintext_remains: true, ..earlier };
         manifest.set_encryption(state);
         self.keyring.expect(state);
@@ -298,9 +302,7 @@ impl ManifestStore {
         }
 
         // Other nodes may have written plaintext meanwhile.
-        let state = EncryptionState { plaintext_remains: true, ..earlier };
-        manifest.set_encryption(state);
-        self.keyring.expect(state);
+        self.allow_plaintext(manifest, earlier);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         self.keyring.set_current(earlier.key);
         tracing::warn!(

@@ -190,6 +190,11 @@ impl Registry {
         &self.required_durability
     }
 
+    /// Whether the manifest is weaker than a member has stated.
+    pub(crate) fn lacks_durability(&self) -> bool {
+        self.required_durability.borrow().is_some()
+    }
+
     /// The newest version of the manifest under which this node may take part in a term that the bucket does not show.
     ///
     /// Such a term arises when the voters elect under a delegation (R17), or resume a stopped cluster from their disks
