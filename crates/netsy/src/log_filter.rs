@@ -6,8 +6,23 @@
 use crate::input::trim;
 use tracing_subscriber::filter::LevelFilter;
 
-const CRATES: &str =
-    "api backup bucket etcd_files localdb mvcc net node objects peer protocol runtime server service undo";
+const CRATES: &[&str] = &[
+    "api",
+    "backup",
+    "bucket",
+    "etcd_files",
+    "localdb",
+    "mvcc",
+    "net",
+    "node",
+    "objects",
+    "peer",
+    "protocol",
+    "runtime",
+    "server",
+    "service",
+    "undo",
+];
 
 /// Returns directives that always include a default level: only an explicit `off` hides errors.
 pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
@@ -67,7 +82,7 @@ fn level(word: &str) -> Option<String> {
 
 fn is_netsy_module(target: &str) -> bool {
     let name = target.split("::").next().unwrap_or(target);
-    name == "netsy" || name.strip_prefix("netsy_").is_some_and(|name| CRATES.split(' ').any(|known| known == name))
+    name == "netsy" || name.strip_prefix("netsy_").is_some_and(|name| CRATES.contains(&name))
 }
 
 #[cfg(test)]

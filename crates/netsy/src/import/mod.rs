@@ -17,7 +17,7 @@ pub use fence::{etcd_paths, raise as raise_fence};
 
 use agreement::{Choice, Relation, Reports};
 use error::Result;
-use futures::future::{BoxFuture, LocalBoxFuture};
+use futures::future::BoxFuture;
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
 use netsy_backup::{ClusterSettings, Point, RestoreOptions, Restored, Source, Target};
@@ -105,15 +105,12 @@ impl Import<'_> {
     /// etcd data, or netsy's database descends from it. `has_data` is whether netsy's database has joined a cluster.
     ///
     /// After an import, etcd cannot start on the data directory.
-    pub fn run(&self, has_data: bool) -> LocalBoxFuture<'_, Result<Option<Founders>>> {
-        // Boxed, so that the caller's crate does not compile it again.
-        Box::pin(async move {
-            let founders = self.start_if_needed(has_data).await?;
-            if founders.is_some() {
-                fence::raise(self.data_dir)?;
-            }
-            Ok(founders)
-        })
+    pub async fn run(&self, has_data: bool) -> Result<Option<Founders>> {
+        let founders = self.start_if_needed(has_data).await?;
+        if founders.is_some() {
+            fence::raise(self.data_dir)?;
+        }
+        Ok(founders)
     }
 
     async fn start_if_needed(&self, has_data: bool) -> Result<Option<Founders>> {
