@@ -252,7 +252,7 @@ func (at places) userData() error {
 	// The program, the unit and the user are in the machine's image.
 	script := strings.Join(install[:3], "\n") + `
 chmod 755 vault
-ln -s /root/vault /usr/local/bin/vault
+ln -s "$PWD/vault" /usr/local/bin/vault
 export HOME=/root VAULT_ADDR=http://127.0.0.1:8200
 vault server -dev -dev-root-token-id=dummy -dev-no-store-token >vault.log 2>&1 &
 export VAULT_TOKEN=dummy

@@ -67,7 +67,7 @@ pub fn path_warning(name: &str, path: &Path) -> Option<String> {
 pub fn refuse_comment(name: &str, location: &str) -> anyhow::Result<()> {
     let mut hashes = location.match_indices('#').map(|(at, _)| &location[..at]);
     let Some(before) = hashes.find(|before| before.ends_with(char::is_whitespace)) else { return Ok(()) };
-    let problem = format!("{name} ends in a # comment, which an environment file passes on as part of the value");
+    let problem = format!("{name} ends in a # comment, which an environment file includes in the value");
 
     // Only a local path is echoed, since a URL may hold a secret.
     let path = match location.split_once("://") {
