@@ -212,6 +212,7 @@ async fn three_voters() -> (Nodes, [usize; 3]) {
 
 /// Commits a write on two nodes, rolls one back, and lets the cluster continue without the other, the witness.
 async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, absent]: [usize; 3]) {
+    let primary = nodes.primary().await;
     let (data, image) =
         (nodes.node(rolled_back).data_dir().join("node"), nodes.node(rolled_back).data_dir().join("image"));
     fs::create_dir(&image).expect("create");
@@ -229,6 +230,14 @@ async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, ab
     let client = nodes.node(witness).client().await;
     client.put("k", "acknowledged-value").await;
     assert!(client.get("k").await.is_some());
+
+    // The witness records the commit on another thread.
+    let index = client.status().await.expect("a status").raft_applied_index;
+    let mark = nodes.node(witness).database_dir().join("commit-mark");
+    eventually("the commit mark", || fs::read(&mark).expect("read").starts_with(&index.to_be_bytes())).await;
+
+    // A Primary that outlived its quorum would upload the write.
+    nodes.node(primary).kill();
     nodes.kill_all();
     nodes.node(rolled_back).wipe_local_database();
     fs::rename(image, data).expect("roll back");
@@ -249,7 +258,8 @@ async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, ab
     until(server, "the report to survive a restart", |found| found[REPORTS] == 1.0).await;
     assert!(status(server).contains("lost committed writes"));
     let report = &files(&server.data_dir(), ".txt")[0];
-    assert!(fs::read_to_string(report).expect("read").starts_with("Entries 2 to 2 "));
+    let text = fs::read_to_string(report).expect("read");
+    assert!(text.starts_with(&format!("Entries {index} to {index} ")), "{text}");
     delete(report);
     until(server, "the alert to clear", |found| found[REPORTS] == 0.0).await;
 }
