@@ -18,9 +18,14 @@ impl Nodes {
     pub fn new(count: usize, settings: &str) -> Self {
         let mut spec = Spec::new(Kind::Netsy, &Kind::Netsy.binary(), count);
         spec.config = format!(r#"{{ {settings} "cluster_id": "e2e" }}"#).parse::<Value>().expect("the settings");
+        Self::of(&spec)
+    }
+
+    /// The nodes of `spec`, which are not started yet.
+    pub fn of(spec: &Spec) -> Self {
         let directory = Directory::temporary_in(&std::env::temp_dir()).expect("the cluster's directory");
         let store = Store::File(directory.path().join(STORE));
-        Self { cluster: Cluster::new(&spec, directory, Net::loopback(), store).expect("a cluster") }
+        Self { cluster: Cluster::new(spec, directory, Net::loopback(), store).expect("a cluster") }
     }
 
     /// The same, with each node's own arguments in place of `--insecure-loopback-only`.

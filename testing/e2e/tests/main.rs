@@ -4,4 +4,5 @@ mod cluster;
 mod crash;
 mod crash_recovery;
 mod e2e;
+mod releases;
 mod stores;

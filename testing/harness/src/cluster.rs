@@ -7,6 +7,7 @@ use crate::{Certificates, Directory, Kind, NodeView, Options, Server, Store};
 use anyhow::{Context, Result, bail, ensure};
 use netsy_fakestore::real::{KEY_ID, SECRET};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -49,6 +50,8 @@ pub struct Spec {
     pub disk_mib: Option<u64>,
     /// Preloads the library that delays fsync and shifts the clock.
     pub shim: bool,
+    /// The nodes' peer addresses, in place of free ports.
+    pub peer_addresses: Vec<SocketAddr>,
     /// Every node's initial options.
     pub options: Options,
 }
@@ -67,6 +70,7 @@ impl Spec {
             ca: None,
             disk_mib: None,
             shim: false,
+            peer_addresses: Vec::new(),
             options: Options::default(),
         }
     }
@@ -110,6 +114,9 @@ impl Cluster {
             let host = cluster.net.address(Host::Node(index));
             let mut node = Server::at(spec.kind, &name(index), host, directory, spec.options.clone());
             node.set_binary(&spec.binary)?;
+            if let Some(address) = spec.peer_addresses.get(index) {
+                node.peer_address = address.to_string();
+            }
             node.namespace = cluster.net.namespace(index);
             if let Some(certificates) = &cluster.certificates {
                 certificates.issue(&name(index), host)?;

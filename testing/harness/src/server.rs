@@ -117,12 +117,12 @@ pub struct Server {
     pub shim: Option<ShimControl>,
     pub(crate) namespace: Option<Arc<File>>,
     pub(crate) tls: Option<ClientTlsConfig>,
+    pub(crate) peer_address: String,
     kind: Kind,
     name: String,
     options: Options,
     directory: Directory,
     client_address: String,
-    peer_address: String,
     health_address: String,
 }
 

@@ -1,8 +1,8 @@
 //! Clusters of real processes, and what operators do with them.
 
 mod all_clear;
-mod archive;
-mod auth;
+pub(crate) mod archive;
+pub(crate) mod auth;
 mod backup;
 mod bootstrap;
 mod capacity;
@@ -25,7 +25,7 @@ mod moves;
 mod operator;
 mod quotas;
 mod reads;
-mod recover;
+pub(crate) mod recover;
 mod renamed;
 mod start_files;
 mod status;

@@ -15,7 +15,7 @@ fn late_uploads(copies: u8) -> String {
 }
 
 /// Extracts the confirmation token from the plan that `netsy recover` prints.
-fn confirmation_token(plan: &str) -> String {
+pub fn confirmation_token(plan: &str) -> String {
     let (_, rest) = plan.rsplit_once("--confirm ").unwrap_or_else(|| panic!("no word to confirm with in:\n{plan}"));
     rest.split_whitespace().next().expect("a word").to_owned()
 }
@@ -26,7 +26,7 @@ async fn halted(server: &Server) -> String {
 }
 
 /// Retries until the node returns a plan that can be confirmed, since nodes may still be starting.
-async fn plan(nodes: &Nodes, asked: usize, lost: &str) -> String {
+pub async fn plan(nodes: &Nodes, asked: usize, lost: &str) -> String {
     retry(60, async || match nodes.command(asked, &["recover", "--lost", lost]) {
         Ok(plan) if plan.contains("--confirm ") => Ok(plan),
         Ok(other) | Err(other) => Err(format!("no plan: {other}")),

@@ -6,7 +6,7 @@ mod permissions;
 mod replication;
 mod secrets;
 mod tokens;
-mod user;
+pub mod user;
 mod writers;
 
 use netsy_api::authpb::Permission;
@@ -92,31 +92,31 @@ impl Cluster {
 }
 
 impl User {
-    async fn change(&self, method: &str, request: impl prost::Message + 'static) {
+    pub async fn change(&self, method: &str, request: impl prost::Message + 'static) {
         self.send(&format!("Auth/{method}"), request).await.unwrap_or_else(|status| panic!("{method}: {status}"));
     }
 
-    async fn add_user(&self, name: &str, password: &str) {
+    pub async fn add_user(&self, name: &str, password: &str) {
         let request = pb::AuthUserAddRequest { name: name.into(), password: password.into(), ..Default::default() };
         self.change("UserAdd", request).await;
     }
 
-    async fn grant_role(&self, user: &str, role: &str) {
+    pub async fn grant_role(&self, user: &str, role: &str) {
         self.change("UserGrantRole", pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() }).await;
     }
 
-    async fn grant(&self, kind: Type, key: &'static str, end: &'static str) {
+    pub async fn grant(&self, kind: Type, key: &'static str, end: &'static str) {
         let perm = Some(Permission { perm_type: kind as i32, key: key.into(), range_end: end.into() });
         self.change("RoleGrantPermission", pb::AuthRoleGrantPermissionRequest { name: "app".into(), perm }).await;
     }
 
-    async fn revoke(&self, key: &'static str, end: &'static str) {
+    pub async fn revoke(&self, key: &'static str, end: &'static str) {
         let request =
             pb::AuthRoleRevokePermissionRequest { role: "app".into(), key: key.into(), range_end: end.into() };
         self.change("RoleRevokePermission", request).await;
     }
 
-    async fn login(&self, name: &str, password: &str) -> Result<String, tonic::Status> {
+    pub async fn login(&self, name: &str, password: &str) -> Result<String, tonic::Status> {
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
         self.call("Auth/Authenticate", request).await.map(|response: pb::AuthenticateResponse| response.token)
     }
