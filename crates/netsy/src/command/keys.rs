@@ -1,12 +1,13 @@
 //! `netsy keys`: the keys that encrypt a bucket.
 
 use super::node_client::NodeArgs;
-use super::output::{count, size};
+use super::output::count;
 use super::progress;
 use super::source::location::{BucketArgs, Location};
 use super::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
+use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use netsy_api::operator::{SetDataKeyRequest, SetDataKeyResponse};
 use netsy_backup::utc;
@@ -153,7 +154,9 @@ fn list(location: &Location) -> anyhow::Result<()> {
 }
 
 fn objects(usage: Option<Usage>) -> String {
-    usage.map_or("no objects".to_owned(), |usage| format!("{}, {}", count(usage.objects, "object"), size(usage.bytes)))
+    usage.map_or("no objects".to_owned(), |usage| {
+        format!("{}, {}", count(usage.objects, "object"), ByteSize(usage.bytes))
+    })
 }
 
 /// The cluster's data key, if it has one. `None` for a backup.

@@ -1,10 +1,11 @@
 //! `netsy migrate`: moves from a running etcd. The Primary does the work, so a step outlives its command.
 
 use super::node_client::NodeArgs;
-use super::output::{count, size};
+use super::output::count;
 use super::terminal::{confirms, say};
 use crate::{input, logs};
 use anyhow::{Context, bail, ensure};
+use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use netsy_api::operator::migrate_request::{Abort, Action, Cutover, Follow};
 use netsy_api::operator::{CheckCutoverRequest, CutoverCheck, MigrateRequest, MigrationRequest, MigrationView};
@@ -271,7 +272,7 @@ fn step(view: &MigrationView) -> String {
             format!("catching up: {} revisions behind", lag(view))
         }
         (step @ "", _) | (step, 0) => step.to_owned(),
-        (step, bytes) => format!("{step}: {}", size(bytes)),
+        (step, bytes) => format!("{step}: {}", ByteSize(bytes)),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Runs a long command and shows its progress on standard error.
 
-use super::output::size;
 use crate::logs;
 use anyhow::Context;
+use bytesize::ByteSize;
 use netsy_backup::Timeline;
 use netsy_runtime::progress::Progress;
 use std::io::{IsTerminal, Write};
@@ -35,7 +35,7 @@ pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow:
                 }
 
                 let step = if step.is_empty() { "opening" } else { step };
-                let done = if bytes == 0 { String::new() } else { format!("{}, ", size(bytes)) };
+                let done = if bytes == 0 { String::new() } else { format!("{}, ", ByteSize(bytes)) };
                 let line = format!("{step}: {done}{} s", started.elapsed().as_secs());
                 if is_terminal {
                     let _ = write!(std::io::stderr(), "{CLEAR_LINE}{line}");

@@ -3,6 +3,7 @@
 use super::output::escaped;
 use super::terminal::format_time;
 use super::usage;
+use bytesize::ByteSize;
 use netsy_api::operator::PrefixesResponse;
 use netsy_api::printable;
 use netsy_service::cluster_status::{Bucket, Cluster, ClusterStatus, Database, Election, Node, Snapshot, Writes};
@@ -317,12 +318,7 @@ pub(super) fn seconds(seconds: f64) -> String {
 }
 
 pub(super) fn binary_size(bytes: u64) -> String {
-    let bytes = bytes as f64;
-    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)].map(|(unit, bits)| (unit, 2_f64.powi(bits)));
-    match units.into_iter().find(|(_, size)| bytes >= *size) {
-        Some((unit, size)) => format!("{:.1} {unit}", bytes / size),
-        None => format!("{bytes} B"),
-    }
+    ByteSize(bytes).to_string()
 }
 
 /// Aligns rows in columns, two spaces apart.

@@ -1,6 +1,7 @@
 //! Parsers for single values of the cluster file, such as durations and sizes.
 
 use crate::input::trim;
+use bytesize::ByteSize;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -104,24 +105,15 @@ pub fn format_duration(d: Duration) -> String {
 /// A size such as `1572864`, `1.5 MiB`, `8Gi` or `8GB`. Units with an `i` are binary, the others decimal.
 pub fn bytes(text: &str) -> Result<u64, ValueError> {
     let bad = || ValueError::SizeSyntax(text.to_owned());
-    let size = trim(text).to_ascii_lowercase();
-    let (number, unit) = size.split_at(size.find(|c| !is_numeric(c)).unwrap_or(size.len()));
-    let factor = match trim(unit) {
-        "" | "b" | "bytes" => 1,
-        "k" | "kb" => 1_000,
-        "m" | "mb" => 1_000_000,
-        "g" | "gb" => 1_000_000_000,
-        "t" | "tb" => 1_000_000_000_000,
-        "ki" | "kib" => 1 << 10,
-        "mi" | "mib" => 1 << 20,
-        "gi" | "gib" => 1 << 30,
-        "ti" | "tib" => 1 << 40,
-        _ => return Err(bad()),
-    };
-    scale(number, factor).and_then(|bytes| bytes.try_into().ok()).ok_or_else(bad)
+    let written = trim(text);
+    let ByteSize(size) = written.parse().map_err(|_| bad())?;
+
+    // The parser saturates instead of failing.
+    let has_overflowed = size == u64::MAX && written.parse() != Ok(u64::MAX);
+    if has_overflowed { Err(bad()) } else { Ok(size) }
 }
 
-/// Formats a size in the syntax that [`bytes`] parses, with the largest exact unit.
+/// Formats a size in the syntax that [`bytes`] parses, with the largest exact unit. `ByteSize` would round it.
 pub fn format_bytes(n: u64) -> String {
     for (shift, unit) in [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if n > 0 && n.is_multiple_of(1 << shift) {
@@ -182,6 +174,7 @@ mod tests {
             ("64KiB", 65_536),
             ("8Gi", 8 << 30),
             ("8GB", 8_000_000_000),
+            ("8G", 8_000_000_000),
             ("4.1 mb", 4_100_000),
         ] {
             assert_eq!(bytes(text), Ok(n), "{text}");

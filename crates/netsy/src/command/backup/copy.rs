@@ -2,13 +2,14 @@
 
 use super::freshness::{Freshness, Tolerance};
 use super::{follow, freshness};
-use crate::command::output::{count, size};
+use crate::command::output::count;
 use crate::command::progress;
 use crate::command::source::location::{self, BucketArgs};
 use crate::command::terminal::say;
 use crate::config::values::{self, ValueError};
 use crate::{input, logs};
 use anyhow::ensure;
+use bytesize::ByteSize;
 use clap::Args;
 use netsy_backup::{BackedUp, Copied, Retention, Timeline, Verification, utc};
 use std::net::SocketAddr;
@@ -138,7 +139,7 @@ pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
     warn(&done.copied);
     warn_of_damage(done);
     let objects = count(done.copied.objects, "object");
-    let bytes = size(done.copied.bytes);
+    let bytes = ByteSize(done.copied.bytes);
     let revision = done.copied.revision;
     let mut lines = format!("Copied {objects} ({bytes}). The backup in {target} reaches revision {revision}.\n");
     if done.end.time.0 > 0 {

@@ -6,7 +6,7 @@ use super::restore_replication::{self, Wanted};
 use super::running_source::RunningSource;
 use crate::command::cluster_args::{ClusterArgs, NewCluster};
 use crate::command::node_client::NodeArgs;
-use crate::command::output::{count, size};
+use crate::command::output::count;
 use crate::command::progress;
 use crate::command::source::location::Location;
 use crate::command::source::{location, point};
@@ -14,6 +14,7 @@ use crate::command::terminal::say;
 use crate::config::ClusterConfig;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
+use bytesize::ByteSize;
 use clap::Args;
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use netsy_backup::{ClusterSettings, DataDirectory, Point, RestoreOptions, Restored, Source, Target, Timeline, utc};
@@ -257,8 +258,8 @@ pub fn warnings(restored: &Restored, db_bytes_max: u64) -> Vec<String> {
         )
     });
     let too_large = (restored.bytes >= db_bytes_max).then(|| {
-        let bytes = size(restored.bytes);
-        let quota = size(db_bytes_max);
+        let bytes = ByteSize(restored.bytes);
+        let quota = ByteSize(db_bytes_max);
         format!("the data has {bytes} and limits.db_bytes_max is {quota}: raise it, or the cluster will refuse writes")
     });
     detached.into_iter().chain(too_large).collect()
