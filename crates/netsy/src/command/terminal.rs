@@ -1,6 +1,7 @@
 //! Text for a terminal: output, shell words and times.
 
 use anyhow::{Context, ensure};
+use jiff::Timestamp;
 use std::io::{IsTerminal, Write};
 
 /// Prints text or JSON to standard output, with control and bidirectional characters other than newline escaped.
@@ -38,18 +39,8 @@ pub fn quoted(word: &str) -> String {
 
 /// Formats a Unix time in milliseconds as UTC.
 pub fn format_time(time_ms: i64) -> String {
-    let at = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000);
-    match at {
-        Ok(at) => format!(
-            "{:04}-{:02}-{:02} {:02}:{:02}:{:02}.{:03} UTC",
-            at.year(),
-            u8::from(at.month()),
-            at.day(),
-            at.hour(),
-            at.minute(),
-            at.second(),
-            at.millisecond()
-        ),
+    match Timestamp::from_millisecond(time_ms) {
+        Ok(time) => time.strftime("%F %T%.3f UTC").to_string(),
         Err(_) => format!("{time_ms} ms after 1970"),
     }
 }

@@ -2,6 +2,8 @@
 
 use crate::input::trim;
 use bytesize::ByteSize;
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -19,7 +21,10 @@ pub enum ValueError {
     NotOneOf { found: Value, allowed: Vec<String> },
     #[error("{0} is not a duration: write a string with a unit, like \"5s\"")]
     DurationType(Value),
-    #[error("{0:?} is not a duration: write a number with a unit, like \"500ms\", \"5s\", \"3m\", \"1.5h\" or \"7d\"")]
+    #[error(
+        "{0:?} is not a duration: write numbers with lower-case units, the largest first, like \"500ms\", \"1m30s\", \
+         \"1.5h\" or \"7d\". Days and weeks must be whole"
+    )]
     DurationSyntax(String),
     #[error("{text:?} is too long: at most {:?}, 100 years", format_duration(DURATION_MAX))]
     DurationTooLong { text: String },
@@ -41,53 +46,25 @@ pub fn integer(value: &Value) -> Option<i64> {
     }
 }
 
-fn is_numeric(c: char) -> bool {
-    c.is_ascii_digit() || c == '.'
-}
-
-/// Multiplies a decimal number by `unit` without floating-point error, rounding down.
-fn scale(number: &str, unit: u64) -> Option<u128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-    Some(digits.checked_mul(unit.into())? / 10u128.checked_pow(fraction.len().try_into().ok()?)?)
-}
-
-fn nanoseconds_per(unit: &str) -> Option<u64> {
-    const SECOND: u64 = 1_000_000_000;
-    Some(match unit.to_ascii_lowercase().as_str() {
-        _ if unit == "M" => return None, // Minutes or months.
-        "ns" => 1,
-        "us" | "µs" | "μs" => 1_000,
-        "ms" | "msec" | "millisecond" | "milliseconds" => 1_000_000,
-        "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
-        "m" | "min" | "mins" | "minute" | "minutes" => 60 * SECOND,
-        "h" | "hr" | "hrs" | "hour" | "hours" => 3_600 * SECOND,
-        "d" | "day" | "days" => 86_400 * SECOND,
-        "w" | "week" | "weeks" => 7 * 86_400 * SECOND,
-        _ => return None,
-    })
-}
-
 /// A duration such as `500ms`, `1.5h`, `7 days` or `1m30s`, rounded up to milliseconds. Only `0` needs no unit.
 pub fn duration(text: &str) -> Result<Duration, ValueError> {
     let bad = || ValueError::DurationSyntax(text.to_owned());
-    let mut rest = match trim(text) {
-        "" => return Err(bad()),
+    let span = match trim(text) {
         "0" => return Ok(Duration::ZERO),
-        text => text,
+        // jiff takes a comma for a decimal point, but "1,500ms" may mean 1500.
+        written if written.contains(',') => return Err(bad()),
+        written => SpanParser::new().parse_span(written).map_err(|_| bad())?,
     };
-    let mut nanoseconds = 0u128;
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let part = nanoseconds_per(trim(unit)).and_then(|unit| scale(number, unit)).ok_or_else(bad)?;
-        nanoseconds = nanoseconds.saturating_add(part);
-        rest = tail;
-    }
-    if nanoseconds > DURATION_MAX.as_nanos() {
+
+    // Months and years fail here, because their length varies.
+    let signed = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| bad())?;
+    let duration = Duration::try_from(signed).map_err(|_| bad())?;
+    if duration > DURATION_MAX {
         return Err(ValueError::DurationTooLong { text: text.to_owned() });
     }
-    Ok(Duration::from_millis(nanoseconds.div_ceil(1_000_000) as u64))
+
+    let millis = duration.as_nanos().div_ceil(1_000_000);
+    Ok(Duration::from_millis(millis as u64))
 }
 
 /// Formats a duration in the syntax that [`duration`] parses.
@@ -141,7 +118,8 @@ mod tests {
             ("0", 0),
             ("1.5h", 5_400_000),
             ("7d", 604_800_000),
-            ("1 Hour 5 min\r", 3_900_000),
+            ("2 weeks", 1_209_600_000),
+            ("1 hour 5 min\r", 3_900_000),
             ("1us", 1),
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
@@ -154,6 +132,10 @@ mod tests {
             "5M",
             "-5s",
             "1,5s",
+            "1,500ms",
+            "1mo",
+            "1y",
+            "5s ago",
             "1h30",
             "99999999999999999999h",
             "18446744073709551615h",

@@ -1,6 +1,8 @@
 //! The keys and options of `--auth-token jwt,…`.
 
 use super::{es512, jwt_crypto, jwt_keys};
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use p521::ecdsa::{SigningKey, VerifyingKey};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -40,6 +42,14 @@ fn whole_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Er
 /// Many libraries write times with a fraction.
 fn whole_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     Ok(Option::<f64>::deserialize(deserializer)?.map(|seconds| seconds as u64))
+}
+
+/// `None` unless `text` is a duration of at least a second. Months and years have no fixed length.
+fn parse_ttl(text: &str) -> Option<Duration> {
+    let span = SpanParser::new().parse_span(text).ok()?;
+    let signed = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    let ttl = Duration::try_from(signed).ok()?;
+    (1..=u64::from(u32::MAX)).contains(&ttl.as_secs()).then_some(ttl)
 }
 
 /// Signs and verifies tokens.
@@ -83,10 +93,8 @@ impl Jwt {
                 Some(("priv-key", path)) => private = read(path)?,
                 Some(("sign-method", name)) => method = name,
                 Some(("ttl", text)) => {
-                    let parsed = humantime::parse_duration(text)
-                        .ok()
-                        .filter(|ttl| (1..=u64::from(u32::MAX)).contains(&ttl.as_secs()));
-                    ttl = parsed.ok_or_else(|| format!("{option}: write a duration of at least a second, like 10m"))?;
+                    ttl = parse_ttl(text)
+                        .ok_or_else(|| format!("{option}: write a duration of at least a second, like 10m"))?;
                 }
                 _ => return Err(format!("{option:?} is not one of pub-key=, priv-key=, sign-method= and ttl=")),
             }
@@ -206,6 +214,7 @@ mod tests {
             (&["sign-method=ES256"], "are missing"),
             (&[&ed.1, "sign-method=ES256"], "no unencrypted key for ES256"),
             (&[&ec.0, "sign-method=ES256", "ttl=soon"], "ttl=soon"),
+            (&[&ec.0, "sign-method=ES256", "ttl=1M"], "ttl=1M"),
             (&[&ec.0, "sign-method=ES256", "key=x"], "key=x"),
         ] {
             let error = load(options).err().expect("refused");

@@ -47,8 +47,10 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
     if matches!(lower.as_str(), "latest" | "now") {
         return Ok(Point::Latest);
     }
-    if let Some(duration) = lower.strip_suffix("ago") {
-        return Ok(Point::Time(UnixMillis(now.0 - values::duration(duration)?.as_millis() as i64)));
+    if let Some(age) = lower.strip_suffix("ago") {
+        // In its original case, because `1M` may mean a month.
+        let age = values::duration(&text[..age.len()])?;
+        return Ok(Point::Time(UnixMillis(now.0 - age.as_millis() as i64)));
     }
     if let Ok(revision @ 1..) = text.parse() {
         return Ok(Point::Revision(Revision(revision)));
@@ -133,7 +135,7 @@ mod tests {
         for text in ["2027-01-05T10:00Z", "2027-01-05 11:00:00+01:00", "2027-01-05 10:00:00.000 UTC"] {
             assert_eq!(parse(text).ok(), Some(Point::Time(UnixMillis(1_799_143_200_000))), "{text}");
         }
-        for text in ["", "0", "-1", "15m", "ago", "2027-01-05", "2027-01-05T10:00", "99999999999999999999"] {
+        for text in ["", "0", "-1", "15m", "1M ago", "ago", "2027-01-05", "2027-01-05T10:00", "99999999999999999999"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
