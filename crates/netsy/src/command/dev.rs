@@ -53,11 +53,11 @@ impl DevArgs {
     }
 }
 
-fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+fn listen_address(text: &str) -> anyhow::Result<SocketAddr> {
     let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
     let port = address.strip_prefix("localhost:").or(address.strip_prefix(':')).unwrap_or(address);
     let loopback = port.parse().map(|port: u16| SocketAddr::from(([127, 0, 0, 1], port)));
-    loopback.or(address.parse()).map_err(|_| "write one loopback address, like 127.0.0.1:2379")
+    loopback.or(address.parse()).context("write one loopback address, like 127.0.0.1:2379")
 }
 
 /// With several nodes, each logs to a file.

@@ -297,11 +297,11 @@ fn urls(flag: &str, given: &[String]) -> anyhow::Result<Vec<String>> {
     input::items(given).iter().map(parse).collect()
 }
 
-fn millis(text: &str) -> Result<u32, String> {
-    let duration = crate::config::values::duration(text)
-        .ok()
-        .filter(|duration| (Duration::from_millis(1)..=DURATION_MAX).contains(duration));
-    duration.map(|duration| duration.as_millis() as u32).ok_or_else(|| "write a duration from 1ms to 1h".to_owned())
+fn millis(text: &str) -> anyhow::Result<u32> {
+    let allowed = Duration::from_millis(1)..=DURATION_MAX;
+    let duration = crate::config::values::duration(text).ok().filter(|duration| allowed.contains(duration));
+    let duration = duration.context("write a duration from 1ms to 1h")?;
+    Ok(duration.as_millis() as u32)
 }
 
 #[cfg(test)]

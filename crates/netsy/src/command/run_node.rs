@@ -56,10 +56,10 @@ pub fn peer_urls(what: &str, list: &str, scheme: &str) -> anyhow::Result<Vec<Str
 }
 
 /// Reads a cluster identity as netsy prints it.
-pub fn cluster_uid(text: &str) -> Result<ClusterUid, String> {
+pub fn cluster_uid(text: &str) -> anyhow::Result<ClusterUid> {
     text.trim()
         .parse()
-        .map_err(|_| format!("{text:?} is not a cluster identity: copy the 32 hexadecimal digits from the error"))
+        .map_err(|_| anyhow!("{text:?} is not a cluster identity: copy the 32 hexadecimal digits from the error"))
 }
 
 /// For benchmarks and tests: latency added to each object storage call, to simulate a remote store.

@@ -23,6 +23,19 @@ enum Limit {
     Percent(f64),
 }
 
+/// Why a prefix or its limit is refused. The caller adds the prefix.
+#[derive(Debug, thiserror::Error)]
+enum QuotaError {
+    #[error("write a prefix of 1 to {PATTERN_BYTES_MAX} bytes")]
+    PatternLength,
+    #[error("* stands for a whole name and needs a / after it, as in \"/registry/*/\"")]
+    PartialWildcard,
+    #[error("a name begins or ends with a space, so it would limit nothing: remove the space")]
+    PaddedName,
+    #[error("{0} is not a limit: write a size from \"1 KiB\", a percentage up to \"100%\", or 0 for no limit")]
+    NotLimit(Value),
+}
+
 impl PrefixLimits {
     pub(super) fn read(r: &mut Reader<'_>) -> Self {
         let Some(found) = r.find(PREFIXES_KEY) else { return Self::default() };
@@ -60,20 +73,20 @@ impl PrefixLimits {
     }
 }
 
-fn check_pattern(pattern: &str) -> Result<(), String> {
+fn check_pattern(pattern: &str) -> Result<(), QuotaError> {
     if !(1..=PATTERN_BYTES_MAX).contains(&pattern.len()) {
-        return Err(format!("write a prefix of 1 to {PATTERN_BYTES_MAX} bytes"));
+        return Err(QuotaError::PatternLength);
     }
     if pattern.ends_with('*') || pattern.split('/').any(|level| level != "*" && level.contains('*')) {
-        return Err("* stands for a whole name and needs a / after it, as in \"/registry/*/\"".to_owned());
+        return Err(QuotaError::PartialWildcard);
     }
     if pattern.split('/').any(|level| trim(level) != level) {
-        return Err("a name begins or ends with a space, so it would limit nothing: remove the space".to_owned());
+        return Err(QuotaError::PaddedName);
     }
     Ok(())
 }
 
-fn limit(value: &Value) -> Result<Limit, String> {
+fn limit(value: &Value) -> Result<Limit, QuotaError> {
     let text = value.as_str().map(trim);
     let limit = match text.and_then(|text| text.strip_suffix('%')) {
         Some(number) => trim(number).parse::<f64>().ok().filter(|n| *n > 0.0 && *n <= 100.0).map(Limit::Percent),
@@ -85,9 +98,7 @@ fn limit(value: &Value) -> Result<Limit, String> {
             bytes.filter(|bytes| *bytes >= 1024 || is_zero).map(Limit::Bytes)
         }
     };
-    limit.ok_or_else(|| {
-        format!("{value} is not a limit: write a size from \"1 KiB\", a percentage up to \"100%\", or 0 for no limit")
-    })
+    limit.ok_or_else(|| QuotaError::NotLimit(value.clone()))
 }
 
 /// `None` unless the file chooses.

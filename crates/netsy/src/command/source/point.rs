@@ -30,6 +30,10 @@ pub enum PointError {
     Future(Point),
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write the first and the last revision, like 4102..4391, as `netsy history --deleted` does")]
+pub struct RangeError;
+
 pub fn parse(text: &str) -> Result<Point, PointError> {
     parse_at(input::trim(text), now(), local_zone)
 }
@@ -75,14 +79,12 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
 }
 
 /// The name of a deletion, such as `4102..4391`.
-pub fn parse_range(text: &str) -> Result<Revisions, String> {
+pub fn parse_range(text: &str) -> Result<Revisions, RangeError> {
     let revision = |text: &str| text.trim().parse::<i64>().ok().filter(|number| *number > 0).map(Revision);
     let ends = text.split_once("..").and_then(|(first, last)| revision(first).zip(revision(last)));
     match ends {
         Some((first, last)) if first <= last => Ok(Revisions { first, last }),
-        _ => {
-            Err("write the first and the last revision, like 4102..4391, as `netsy history --deleted` does".to_owned())
-        }
+        _ => Err(RangeError),
     }
 }
 
