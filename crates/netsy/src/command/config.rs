@@ -2,6 +2,7 @@
 
 use super::cluster_args::{ClusterArgs, as_url};
 use super::config_live;
+use super::status_text::aligned;
 use super::terminal::say;
 use crate::command::etcd;
 use crate::config::{self, Effective, Source};
@@ -70,17 +71,17 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
 }
 
 fn table(effective: &[Effective]) -> String {
-    let width = effective.iter().map(|e| e.key.len()).max().unwrap_or(0);
-    let mut lines = String::new();
+    let mut rows = vec![];
     for line in effective {
         let source = match line.source {
             Source::Default => "default",
             Source::File => "file",
             Source::Variable(name) => name,
         };
-        lines.push_str(&format!("{:width$}  {:24}  ({source})\n", line.key, line.value));
+        // The source has no column of its own, because one long value would widen every line.
+        rows.push(vec![line.key.clone(), format!("{:24}  ({source})", line.value)]);
     }
-    lines
+    aligned(rows)
 }
 
 /// Runs [`keep_existing`](config::location::keep_existing) outside a Tokio runtime, and logs its warning.

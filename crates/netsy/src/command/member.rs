@@ -2,6 +2,7 @@
 
 use super::member_names::MemberNames;
 use super::node_client::{NodeArgs, describe_cluster, short};
+use super::status_text::aligned;
 use super::terminal::say;
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -110,21 +111,19 @@ fn role(view: &ClusterView, node: &NodeView) -> &'static str {
 }
 
 fn table(view: &ClusterView) -> String {
-    let width = view.nodes.iter().map(|n| n.node_id.len()).max().unwrap_or(0).max(4);
-    let mut out =
-        format!("{:width$}  {:24}  {:9}  {:8}  {:16}  CLIENTS\n", "NODE", "ROLE", "CONNECTED", "DATABASE", "MEMBER ID");
+    let head = ["NODE", "ROLE", "CONNECTED", "DATABASE", "MEMBER ID", "CLIENTS"];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
     for node in &view.nodes {
-        out.push_str(&format!(
-            "{:width$}  {:24}  {:9}  {:8}  {:16x}  {}\n",
-            node.node_id,
-            role(view, node),
-            if node.answers { "yes" } else { "no" },
-            short(&node.database),
-            node.member_id,
-            node.client_urls.join(",")
-        ));
+        rows.push(vec![
+            node.node_id.clone(),
+            role(view, node).to_owned(),
+            if node.answers { "yes" } else { "no" }.to_owned(),
+            short(&node.database).to_owned(),
+            format!("{:x}", node.member_id),
+            node.client_urls.join(","),
+        ]);
     }
-    out
+    aligned(rows)
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use super::output::escaped;
 use super::terminal::format_time;
 use super::usage;
 use bytesize::ByteSize;
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 use netsy_api::operator::PrefixesResponse;
 use netsy_api::printable;
 use netsy_service::cluster_status::{Bucket, Cluster, ClusterStatus, Database, Election, Node, Snapshot, Writes};
@@ -323,16 +325,12 @@ pub(super) fn binary_size(bytes: u64) -> String {
 
 /// Aligns rows in columns, two spaces apart.
 pub(super) fn aligned(rows: Vec<Vec<String>>) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column| rows.iter().filter_map(|row| row.get(column)).map(|text: &String| text.chars().count()).max();
-    let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
-    let mut out = String::new();
-    for row in &rows {
-        let line: String = row.iter().zip(&widths).map(|(text, width)| format!("{text:width$}  ")).collect();
-        out.push_str(line.trim_end());
-        out.push('\n');
+    let mut table = Table::new();
+    table.load_style(NOTHING).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
     }
-    out
+    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
 #[cfg(test)]
