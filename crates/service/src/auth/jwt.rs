@@ -52,6 +52,29 @@ fn parse_ttl(text: &str) -> Option<Duration> {
     (1..=u64::from(u32::MAX)).contains(&ttl.as_secs()).then_some(ttl)
 }
 
+/// Why the options or their keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum JwtError {
+    #[error("{option}: {error}")]
+    Unreadable { option: String, error: std::io::Error },
+    #[error("{option}: write a duration of at least a second, like 10m")]
+    Ttl { option: String },
+    #[error("{0:?} is not one of pub-key=, priv-key=, sign-method= and ttl=")]
+    UnknownOption(String),
+    #[error("sign-method={0}: use EdDSA, or RS, PS, ES or HS with 256, 384 or 512, like RS256")]
+    UnknownMethod(String),
+    #[error("priv-key= must name a file that holds the secret")]
+    NoSecret,
+    #[error("pub-key= and priv-key= are missing: name at least one key, in PEM")]
+    NoKey,
+    #[error("pub-key= holds no public key for {method} in PEM")]
+    PublicKey { method: String },
+    #[error("priv-key= holds no unencrypted key for {method} in PEM (RSA: 2048 to 4096 bits)")]
+    PrivateKey { method: String },
+    #[error("pub-key= and priv-key= are not a key pair for {method}")]
+    NotPair { method: String },
+}
+
 /// Signs and verifies tokens.
 pub(super) struct Jwt {
     keys: Keys,
@@ -78,7 +101,7 @@ impl Jwt {
     }
 
     /// Parses `pub-key=FILE,priv-key=FILE,sign-method=NAME,ttl=DURATION`, reads the files, and adds their paths to `files`.
-    pub(super) fn load(options: &str, files: &mut Vec<PathBuf>) -> Result<Self, String> {
+    pub(super) fn load(options: &str, files: &mut Vec<PathBuf>) -> Result<Self, JwtError> {
         let mut public = None;
         let mut private = None;
         let mut method = "";
@@ -86,17 +109,16 @@ impl Jwt {
         for option in options.split(',').filter(|option| !option.is_empty()) {
             let mut read = |path: &str| {
                 files.push(path.into());
-                std::fs::read(path).map(Some).map_err(|error| format!("{option}: {error}"))
+                std::fs::read(path).map(Some).map_err(|error| JwtError::Unreadable { option: option.into(), error })
             };
             match option.split_once('=') {
                 Some(("pub-key", path)) => public = read(path)?,
                 Some(("priv-key", path)) => private = read(path)?,
                 Some(("sign-method", name)) => method = name,
                 Some(("ttl", text)) => {
-                    ttl = parse_ttl(text)
-                        .ok_or_else(|| format!("{option}: write a duration of at least a second, like 10m"))?;
+                    ttl = parse_ttl(text).ok_or_else(|| JwtError::Ttl { option: option.into() })?;
                 }
-                _ => return Err(format!("{option:?} is not one of pub-key=, priv-key=, sign-method= and ttl=")),
+                _ => return Err(JwtError::UnknownOption(option.into())),
             }
         }
 
@@ -104,7 +126,7 @@ impl Jwt {
         let keys = match method.parse() {
             Ok(algorithm @ (Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)) => {
                 let jwt = private.and_then(|secret| Self::with_secret(algorithm, &secret, ttl));
-                return jwt.ok_or_else(|| "priv-key= must name a file that holds the secret".into());
+                return jwt.ok_or(JwtError::NoSecret);
             }
             Ok(algorithm) => {
                 let public = public.map(|pem| jwt_keys::public_key(algorithm, &pem));
@@ -115,17 +137,13 @@ impl Jwt {
                 let public = public.as_deref().map(es512::public_key);
                 Keys::Es512(Box::new(choose(method, private.as_deref().map(es512::pair), public)?))
             }
-            Err(_) => {
-                return Err(format!(
-                    "sign-method={method}: use EdDSA, or RS, PS, ES or HS with 256, 384 or 512, like RS256"
-                ));
-            }
+            Err(_) => return Err(JwtError::UnknownMethod(method.into())),
         };
 
         let jwt = Self { keys, ttl };
         let probe = Claims { username: String::new(), revision: 0, exp: None, jti: None };
         if has_private && jwt.sign(&probe).and_then(|token| jwt.verify(&token)).is_none() {
-            return Err(format!("pub-key= and priv-key= are not a key pair for {method}"));
+            return Err(JwtError::NotPair { method: method.into() });
         }
         Ok(jwt)
     }
@@ -163,14 +181,12 @@ fn choose<Private, Public>(
     method: &str,
     pair: Option<Option<(Private, Public)>>,
     public: Option<Option<Public>>,
-) -> Result<(Option<Private>, Public), String> {
-    let public = public.map(|key| key.ok_or_else(|| format!("pub-key= holds no public key for {method} in PEM")));
-    let pair = pair.map(|pair| {
-        pair.ok_or_else(|| format!("priv-key= holds no unencrypted key for {method} in PEM (RSA: 2048 to 4096 bits)"))
-    });
+) -> Result<(Option<Private>, Public), JwtError> {
+    let public = public.map(|key| key.ok_or_else(|| JwtError::PublicKey { method: method.into() }));
+    let pair = pair.map(|pair| pair.ok_or_else(|| JwtError::PrivateKey { method: method.into() }));
     let public = public.transpose()?;
     let (private, derived) = pair.transpose()?.unzip();
-    Ok((private, public.or(derived).ok_or("pub-key= and priv-key= are missing: name at least one key, in PEM")?))
+    Ok((private, public.or(derived).ok_or(JwtError::NoKey)?))
 }
 
 #[cfg(test)]
@@ -217,7 +233,7 @@ mod tests {
             (&[&ec.0, "sign-method=ES256", "ttl=1M"], "ttl=1M"),
             (&[&ec.0, "sign-method=ES256", "key=x"], "key=x"),
         ] {
-            let error = load(options).err().expect("refused");
+            let error = load(options).err().expect("refused").to_string();
             assert!(error.contains(complaint), "{error}");
         }
     }
@@ -227,7 +243,7 @@ mod tests {
         format!("{}/tests/fixtures/jwt/{name}", env!("CARGO_MANIFEST_DIR"))
     }
 
-    fn load(method: &str, option: &str, file: &str) -> Result<Jwt, String> {
+    fn load(method: &str, option: &str, file: &str) -> Result<Jwt, JwtError> {
         Jwt::load(&format!("sign-method={method},{option}={file}"), &mut vec![])
     }
 

@@ -17,7 +17,7 @@ use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{refused, timed_out};
 use crate::status::Status;
-use jwt::Jwt;
+use jwt::{Jwt, JwtError};
 use netsy_mvcc::auth::Caller;
 use password::Passwords;
 use std::path::PathBuf;
@@ -35,6 +35,19 @@ pub struct AuthOptions {
     bcrypt_cost: u32,
 }
 
+/// Why [`AuthOptions::new`] refused a flag.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthOptionsError {
+    #[error("--bcrypt-cost {0}: use a number from 4 to 31")]
+    BcryptCost(u32),
+    #[error("--auth-token-ttl {0:?}: use at least one second")]
+    TokenTtl(Duration),
+    #[error("--auth-token {0:?}: use `simple` or `jwt,OPTION=VALUE,…`")]
+    TokenKind(String),
+    #[error("--auth-token: {0}")]
+    Jwt(JwtError),
+}
+
 impl Default for AuthOptions {
     fn default() -> Self {
         Self { jwt: None, key_files: vec![], simple_token_ttl: Duration::from_secs(300), bcrypt_cost: 10 }
@@ -43,22 +56,22 @@ impl Default for AuthOptions {
 
 impl AuthOptions {
     /// Takes the values of etcd's `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`, and reads the key files.
-    pub fn new(auth_token: &str, simple_token_ttl: Duration, bcrypt_cost: u32) -> Result<Self, String> {
+    pub fn new(auth_token: &str, simple_token_ttl: Duration, bcrypt_cost: u32) -> Result<Self, AuthOptionsError> {
         if !(4..=31).contains(&bcrypt_cost) {
-            return Err(format!("--bcrypt-cost {bcrypt_cost}: use a number from 4 to 31"));
+            return Err(AuthOptionsError::BcryptCost(bcrypt_cost));
         }
         if simple_token_ttl < Duration::from_secs(1) {
-            return Err(format!("--auth-token-ttl {simple_token_ttl:?}: use at least one second"));
+            return Err(AuthOptionsError::TokenTtl(simple_token_ttl));
         }
 
         let mut key_files = vec![];
         let jwt = match auth_token.split_once(',').unwrap_or((auth_token, "")) {
             ("simple" | "", "") => None,
             ("jwt", options) => {
-                let jwt = Jwt::load(options, &mut key_files).map_err(|why| format!("--auth-token: {why}"))?;
+                let jwt = Jwt::load(options, &mut key_files).map_err(AuthOptionsError::Jwt)?;
                 Some(Arc::new(jwt))
             }
-            _ => return Err(format!("--auth-token {auth_token:?}: use `simple` or `jwt,OPTION=VALUE,…`")),
+            _ => return Err(AuthOptionsError::TokenKind(auth_token.to_owned())),
         };
         Ok(Self { jwt, key_files, simple_token_ttl, bcrypt_cost })
     }

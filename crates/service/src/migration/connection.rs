@@ -103,7 +103,7 @@ pub(super) struct Member {
 impl Member {
     /// Connects and logs in.
     pub(super) async fn connect(url: &str, traffic: Arc<Traffic>) -> Result<Self, Failure> {
-        let parsed: Url = url.parse().map_err(Failure::NotRun)?;
+        let parsed: Url = url.parse().map_err(Failure::not_run)?;
         let login = credentials::login(&parsed).await?;
         let (socket, origin) = dial(&parsed).await?;
         let requests = handshake(socket).await?;

@@ -184,7 +184,7 @@ impl Follower<'_> {
         loop {
             let requested = requests.borrow_and_update().clone();
             if let Some(Requested { options, is_dry_run: true }) = &requested {
-                let outcome = self.check_cutover(options).await.map_err(|why| why.to_string());
+                let outcome = self.check_cutover(options).await;
                 *self.shared.dry_run.lock() = Some(outcome);
                 self.shared.cutover.send_replace(None);
             } else if let Some(Requested { options, .. }) = &requested {

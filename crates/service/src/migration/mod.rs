@@ -54,7 +54,7 @@ pub(crate) struct Migrator {
     cutover: watch::Sender<Option<Requested>>,
     cutover_failure: Mutex<String>,
     /// The outcome of the last dry run, once it has ended.
-    dry_run: Mutex<Option<Result<(), String>>>,
+    dry_run: Mutex<Option<Result<(), MigrationError>>>,
     fence: fence::FenceChecker,
     /// The attempts whose alarms were seen to be disarmed.
     lifted: AtomicU32,

@@ -86,9 +86,11 @@ pub(crate) async fn check_cutover(
 
     // Read first: once it is false, the outcome is there.
     check.running = shared.cutover.borrow().as_ref().is_some_and(|running| running.is_dry_run);
-    let outcome = shared.dry_run.lock().clone();
-    check.passed = outcome == Some(Ok(()));
-    check.failure = outcome.and_then(Result::err).unwrap_or_default();
+    let outcome = shared.dry_run.lock();
+    check.passed = matches!(*outcome, Some(Ok(())));
+    if let Some(Err(why)) = &*outcome {
+        check.failure = why.to_string();
+    }
     Ok(Body::of(&check))
 }
 

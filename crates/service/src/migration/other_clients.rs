@@ -34,6 +34,15 @@ const SERVICES: [&str; 6] = [
 /// The calls that a client can keep open.
 const LONG_CALLS: [&str; 5] = ["Watch", "LeaseKeepAlive", "Lock", "Campaign", "Observe"];
 
+/// Why a page of metrics cannot be counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum PageError {
+    #[error("it does not serve etcd's metrics")]
+    NotEtcd,
+    #[error("its metrics have no request counters")]
+    NoCounters,
+}
+
 /// The counters of all members, by method.
 #[derive(Default)]
 pub(super) struct Census {
@@ -81,12 +90,12 @@ impl Census {
         })
     }
 
-    fn add(&mut self, page: &str) -> Result<(), &'static str> {
+    fn add(&mut self, page: &str) -> Result<(), PageError> {
         let id =
             page.lines().filter(|line| line.starts_with("etcd_server_id{")).find_map(|line| label(line, "server_id"));
-        let id = id.and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or("it does not serve etcd's metrics")?;
+        let id = id.and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or(PageError::NotEtcd)?;
         if !page.contains("\ngrpc_server_started_total{") {
-            return Err("its metrics have no request counters");
+            return Err(PageError::NoCounters);
         }
 
         if !self.members.insert(id) {
@@ -167,7 +176,7 @@ pub(super) async fn prepare<'a>(
     path: &'static str,
 ) -> Result<BoxFuture<'a, Result<Response<Incoming>, Failure>>, Failure> {
     let named = move |failure: Failure| failure.at(url);
-    let parsed: Url = url.parse().map_err(Failure::NotRun)?;
+    let parsed: Url = url.parse().map_err(Failure::not_run)?;
     let (socket, origin) = dial(&parsed).await.map_err(named)?;
     let scrape = async move {
         // Without TLS, etcd takes all HTTP/2 for gRPC.

@@ -70,7 +70,7 @@ async fn check_limits(node: &Node) -> Result<(), MigrationError> {
             usage.quota.pattern, usage.bytes, usage.quota.bytes_max
         ));
     }
-    let usage = node.usage(&UsageRequest::default()).await.map_err(MigrationError::Refused)?;
+    let usage = node.usage(&UsageRequest::default()).await.or_else(|why| refuse(why.to_string()))?;
     let limit = node.config().request_bytes_max as u64;
     match usage.largest_keys.iter().find(|largest| largest.live_bytes > limit) {
         Some(largest) => refuse(format!(
