@@ -105,7 +105,11 @@ impl FromStr for Identity {
         };
         match role {
             Role::Peer => NodeId::new(name).map(drop).map_err(|e| bad(e.to_string()))?,
-            Role::Client | Role::Operator => check_client_name(name).map_err(bad)?,
+            Role::Client | Role::Operator if is_client_name(name) => {}
+            Role::Client | Role::Operator => {
+                let why = format!("the name {name:?} is not 1 to {CLIENT_NAME_BYTES_MAX} letters, digits and -._~@:+");
+                return Err(bad(why));
+            }
         }
         Ok(Self { cluster_id: cluster_id.to_owned(), role, name: name.to_owned() })
     }
@@ -113,12 +117,9 @@ impl FromStr for Identity {
 
 /// Client and operator names appear in logs and permissions, so they are limited to letters, digits and a few
 /// characters that need no escaping in a URI.
-fn check_client_name(name: &str) -> Result<(), String> {
+fn is_client_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._~@:+".contains(&b);
-    if name.is_empty() || name.len() > CLIENT_NAME_BYTES_MAX || !name.bytes().all(allowed) {
-        return Err(format!("the name {name:?} is not 1 to {CLIENT_NAME_BYTES_MAX} letters, digits and -._~@:+"));
-    }
-    Ok(())
+    (1..=CLIENT_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
 }
 
 const _: () = assert!(NODE_ID_CHARS_MAX <= CLIENT_NAME_BYTES_MAX);

@@ -18,6 +18,6 @@ mod write_buffer;
 
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
 pub use log_rate_limit::LogRateLimit;
-pub use net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
+pub use net::{Address, Connection, InvalidUrl, Listener, Listeners, Socket, Stream, Target, Url};
 pub use newcomers::{PendingHandshake, PendingHandshakes};
 pub use write_buffer::{WriteBuffer, WriteBufferSizes};

@@ -6,4 +6,4 @@ mod url;
 
 pub use listener::{Address, Connection, Listener, Listeners};
 pub use stream::{Socket, Stream};
-pub use url::{Target, Url};
+pub use url::{InvalidUrl, Target, Url};

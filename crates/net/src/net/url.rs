@@ -37,6 +37,15 @@ pub enum Target {
     Unix(PathBuf),
 }
 
+/// Why a string is not a [`Url`].
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidUrl {
+    #[error("{0:?} has no known scheme: start it with http://, https://, unix:// or unixs://")]
+    Scheme(String),
+    #[error("{text:?} is not a valid URL: write {scheme}://{expected}")]
+    Target { text: String, scheme: String, expected: &'static str },
+}
+
 impl Url {
     /// Whether the scheme is `https` or `unixs`.
     pub fn is_tls(&self) -> bool {
@@ -84,9 +93,9 @@ impl Url {
 }
 
 impl FromStr for Url {
-    type Err = String;
+    type Err = InvalidUrl;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidUrl> {
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
         let (target, expected) = match scheme.as_str() {
@@ -95,13 +104,9 @@ impl FromStr for Url {
                 let path = rest.strip_prefix("//").unwrap_or(rest);
                 ((!path.is_empty()).then(|| Target::Unix(path.into())), "PATH")
             }
-            _ => {
-                return Err(format!(
-                    "{text:?} has no known scheme: start it with http://, https://, unix:// or unixs://"
-                ));
-            }
+            _ => return Err(InvalidUrl::Scheme(text.to_owned())),
         };
-        let target = target.ok_or_else(|| format!("{text:?} is not a valid URL: write {scheme}://{expected}"))?;
+        let Some(target) = target else { return Err(InvalidUrl::Target { text: text.to_owned(), scheme, expected }) };
         Ok(Self { text: text.to_owned(), tls: scheme.ends_with('s'), target })
     }
 }

@@ -52,6 +52,6 @@ impl Authorities {
         let algorithms = provider().signature_verification_algorithms.all;
         let leaf = webpki::EndEntityCert::try_from(leaf).map_err(|_| CertificateError::BadEncoding)?;
         let verified = leaf.verify_for_usage(algorithms, &current, intermediates, now, purpose, None, None).map(drop);
-        verified.map_err(|_| refused("the certificate's CA has expired: issue a certificate from a current CA".into()))
+        verified.map_err(|_| refused("the certificate's CA has expired: issue a certificate from a current CA"))
     }
 }

@@ -93,7 +93,7 @@ pub fn normalize_pem(file: &[u8]) -> String {
 pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Vec<_> = CertificateDer::pem_slice_iter(pem)
         .collect::<Result<_, _>>()
-        .map_err(|e| TlsError::new(path, pem_problem(e)))?;
+        .map_err(|e| TlsError::new(path, PemError::from(e)))?;
     if found.is_empty() {
         return Err(TlsError::new(path, "holds no certificate in PEM (-----BEGIN CERTIFICATE-----)"));
     }
@@ -105,12 +105,23 @@ pub(super) fn key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, Tls
     private_key(pem).map_err(|why| TlsError::new(path, format!("holds no usable private key in PEM: {why}")))
 }
 
+/// Why a PEM file cannot be used. It quotes nothing of the file.
+#[derive(Debug, Error)]
+pub enum PemError {
+    #[error("a BEGIN or END line is missing or malformed: restore the file's line breaks")]
+    Boundary,
+    #[error("{0}")]
+    Parser(pem::Error),
+    #[error("provide an unencrypted key in PKCS #8, PKCS #1 or SEC 1")]
+    NoKey,
+}
+
 /// Some of the parser's errors quote a line, which is the whole key if the file has lost its line breaks.
-pub(super) fn pem_problem(error: pem::Error) -> String {
-    match error {
-        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
-            "a BEGIN or END line is missing or malformed: restore the file's line breaks".to_owned()
+impl From<pem::Error> for PemError {
+    fn from(error: pem::Error) -> Self {
+        match error {
+            pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => Self::Boundary,
+            other => Self::Parser(other),
         }
-        other => other.to_string(),
     }
 }

@@ -21,8 +21,8 @@ mod store;
 mod verify;
 
 pub use crate::security::PeerTls;
-pub use etcd::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
-pub use files::{TlsError, TlsFiles, normalize_pem};
+pub use etcd::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, ProtocolsError, Side, TlsVersion};
+pub use files::{PemError, TlsError, TlsFiles, normalize_pem};
 pub use material::Expiry;
 pub use material::ExpiryWarning;
 pub use operator::OperatorTls;
@@ -31,4 +31,4 @@ pub use private_key::private_key;
 pub use reload::CertificateFiles;
 pub use reload::{RELOAD_INTERVAL, Reload};
 pub use store::{ClientTls, TlsStore};
-pub use verify::{CaIdentity, ca_identity, identity_of};
+pub use verify::{CaIdentity, IdentityError, ca_identity, identity_of};

@@ -1,6 +1,6 @@
 //! Reads a private key in the forms that etcd accepts.
 
-use super::files::pem_problem;
+use super::files::PemError;
 use p256::NistP256;
 use p256::elliptic_curve::SecretKey;
 use p256::elliptic_curve::zeroize::Zeroizing;
@@ -13,14 +13,14 @@ use sec1::{EcParameters, EcPrivateKey};
 
 /// The first private key in `pem`, whichever encoding its label names. An ECDSA key is returned as PKCS #8 with its
 /// public key. The error quotes nothing of the file.
-pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     for section in PrivatePkcs8KeyDer::pem_slice_iter(&with_plain_labels(pem)) {
-        let section = Zeroizing::new(section.map_err(pem_problem)?);
+        let section = Zeroizing::new(section?);
         if let Ok(key) = PrivateKeyDer::try_from(section.secret_pkcs8_der()) {
             return Ok(with_public_key(&key).unwrap_or_else(|| key.clone_key()));
         }
     }
-    Err("provide an unencrypted key in PKCS #8, PKCS #1 or SEC 1".into())
+    Err(PemError::NoKey)
 }
 
 /// Changes every label that ends in `PRIVATE KEY` to just that, because the parser skips labels that it does not know.
@@ -76,9 +76,9 @@ mod tests {
     }
 
     /// The public key with which a handshake would be signed.
-    fn loaded(file: &str) -> Result<Vec<u8>, String> {
+    fn loaded(file: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
         let key = provider().key_provider.load_private_key(private_key(file.as_bytes())?);
-        Ok(key.map_err(|error| error.to_string())?.public_key().expect("a public key").to_vec())
+        Ok(key?.public_key().expect("a public key").to_vec())
     }
 
     /// One key in SEC 1 and in PKCS #8.
@@ -136,7 +136,7 @@ mod tests {
             (section("PUBLIC KEY", &valid), "provide an unencrypted key"),
             (section("EC PRIVATE KEY", &valid).replace("\r\n", " "), "restore the file's line breaks"),
         ] {
-            let error = loaded(&file).unwrap_err();
+            let error = loaded(&file).unwrap_err().to_string();
             assert!(error.contains(remedy) && !error.contains("BwcH"), "{error}");
         }
     }

@@ -5,12 +5,12 @@ use super::etcd::Verifier;
 use super::files::normalize_pem;
 use super::material::Use;
 use super::presented::claims_identity;
-use crate::identity::{Identity, Role, SCHEME};
-use netsy_api::ids::check_name;
+use crate::identity::{Identity, InvalidIdentity, Role, SCHEME};
+use netsy_api::ids::{InvalidId, check_name};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -21,16 +21,33 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-/// Extracts the identity from a certificate. The error explains why it has none.
-pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, String> {
-    let parsed = webpki::EndEntityCert::try_from(certificate).map_err(|e| format!("no valid certificate: {e}"))?;
+/// Why a certificate has no identity, or is not a netsy CA.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    #[error("no certificate in PEM: {0}")]
+    Pem(pem::Error),
+    #[error("no valid certificate: {0}")]
+    Certificate(webpki::Error),
+    #[error("the certificate has no URI as a subject alternative name: it needs one, {SCHEME}…")]
+    NoUri,
+    #[error("the certificate has several URIs as subject alternative names: it needs one, {SCHEME}…")]
+    SeveralUris,
+    #[error(transparent)]
+    Uri(#[from] InvalidIdentity),
+    #[error("no URI {SCHEME}CLUSTER/ca in it")]
+    NoCaUri,
+    #[error(transparent)]
+    ClusterId(#[from] InvalidId),
+}
+
+/// Extracts the identity from a certificate.
+pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).map_err(IdentityError::Certificate)?;
     let mut uris = parsed.valid_uri_names();
     match (uris.next(), uris.next()) {
-        (Some(uri), None) => uri.parse().map_err(|e: crate::identity::InvalidIdentity| e.to_string()),
-        (None, _) => Err(format!("the certificate has no URI as a subject alternative name: it needs one, {SCHEME}…")),
-        (Some(_), Some(_)) => {
-            Err(format!("the certificate has several URIs as subject alternative names: it needs one, {SCHEME}…"))
-        }
+        (Some(uri), None) => Ok(uri.parse()?),
+        (None, _) => Err(IdentityError::NoUri),
+        (Some(_), Some(_)) => Err(IdentityError::SeveralUris),
     }
 }
 
@@ -56,6 +73,7 @@ impl Admission {
     }
 }
 
+/// Holds the finished sentence, because rustls prints this type in its debug format.
 #[derive(Debug)]
 struct Refused(String);
 
@@ -67,8 +85,8 @@ impl fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-pub(super) fn refused(why: String) -> Error {
-    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(Refused(why)))))
+pub(super) fn refused(why: impl ToString) -> Error {
+    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(Refused(why.to_string())))))
 }
 
 /// The text of `error`. rustls itself would print a verifier's own reason in its debug format.
@@ -236,16 +254,16 @@ impl fmt::Display for CaIdentity {
     }
 }
 
-/// Extracts the cluster from a CA certificate in PEM format. The error explains why it is not a netsy CA.
-pub fn ca_identity(pem: &str) -> Result<CaIdentity, String> {
-    let certificate = CertificateDer::from_pem_slice(normalize_pem(pem.as_bytes()).as_bytes())
-        .map_err(|e| format!("no certificate in PEM: {e}"))?;
-    let parsed = webpki::EndEntityCert::try_from(&certificate).map_err(|e| format!("no valid certificate: {e}"))?;
+/// Extracts the cluster from a CA certificate in PEM format.
+pub fn ca_identity(pem: &str) -> Result<CaIdentity, IdentityError> {
+    let certificate =
+        CertificateDer::from_pem_slice(normalize_pem(pem.as_bytes()).as_bytes()).map_err(IdentityError::Pem)?;
+    let parsed = webpki::EndEntityCert::try_from(&certificate).map_err(IdentityError::Certificate)?;
     let cluster_id = parsed
         .valid_uri_names()
         .find_map(|uri| uri.strip_prefix(SCHEME)?.strip_suffix("/ca"))
-        .ok_or_else(|| format!("no URI {SCHEME}CLUSTER/ca in it"))?;
-    check_name("cluster id", cluster_id).map_err(|e| e.to_string())?;
+        .ok_or(IdentityError::NoCaUri)?;
+    check_name("cluster id", cluster_id)?;
     Ok(CaIdentity { cluster_id: cluster_id.to_owned() })
 }
 
@@ -255,7 +273,7 @@ mod tests {
 
     #[test]
     fn the_reason_for_refusing_a_certificate_is_plain_text() {
-        let cause = refused("\"n1\" has expired".to_owned());
+        let cause = refused("\"n1\" has expired");
         let error = explained(io::Error::new(io::ErrorKind::InvalidData, cause));
         assert_eq!(error.to_string(), "invalid peer certificate: \"n1\" has expired");
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);

@@ -3,6 +3,7 @@
 //! webpki's rules are those of the public web. They refuse much that company CAs and OpenSSL's defaults issue, and ignore
 //! the dates and extensions of a trusted CA.
 
+use super::chain_error::{ChainError, Fault};
 use super::{name_constraints, policies};
 use crate::tls::material::Use;
 use crate::tls::presented::parse;
@@ -74,7 +75,7 @@ struct Search<'a> {
     now: i64,
     checks: usize,
     /// Why the first chain with genuine signatures was refused.
-    problem: Option<String>,
+    problem: Option<ChainError>,
 }
 
 impl<'a> Search<'a> {
@@ -139,30 +140,21 @@ pub(super) fn is_signed(
     algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok())
 }
 
-pub(super) fn describe(certificate: &X509Certificate<'_>) -> String {
-    format!("the certificate {:?}", certificate.subject().to_string())
-}
-
 /// What must hold for every certificate of a chain, including the trusted one.
-fn check_certificate(certificate: &X509Certificate<'_>, now: i64) -> Result<(), String> {
-    let name = || describe(certificate);
+fn check_certificate(certificate: &X509Certificate<'_>, now: i64) -> Result<(), ChainError> {
     let validity = certificate.validity();
     if now > validity.not_after.timestamp() {
-        return Err(format!("{} expired on {}: replace it", name(), validity.not_after));
+        return Err(Fault::Expired(validity.not_after).of(certificate));
     }
     if now < validity.not_before.timestamp() {
-        return Err(format!("{} is not valid before {}: check the clocks", name(), validity.not_before));
+        return Err(Fault::NotYetValid(validity.not_before).of(certificate));
     }
     if certificate.raw_serial().first().is_some_and(|byte| byte & 0x80 != 0) {
-        return Err(format!("{} has a negative serial number: issue it again", name()));
+        return Err(Fault::NegativeSerial.of(certificate));
     }
     let mut seen = BTreeSet::new();
     match certificate.extensions().iter().find(|e| !seen.insert(e.oid.as_bytes()) || !is_acceptable(e)) {
-        Some(extension) => Err(format!(
-            "{} has the extension {}, which is repeated, malformed, or critical and not supported: issue it without",
-            name(),
-            extension.oid
-        )),
+        Some(extension) => Err(Fault::Extension { oid: extension.oid.to_string() }.of(certificate)),
         None => Ok(()),
     }
 }
@@ -192,31 +184,31 @@ fn is_acceptable(extension: &X509Extension<'_>) -> bool {
 }
 
 /// `below` is the number of CAs between `issuer` and the leaf.
-fn check_issuer(issuer: &X509Certificate<'_>, is_root: bool, below: usize) -> Result<(), String> {
+fn check_issuer(issuer: &X509Certificate<'_>, is_root: bool, below: usize) -> Result<(), ChainError> {
     let constraints = issuer.basic_constraints().ok().flatten().map(|extension| extension.value);
     // Before version 3 there were no extensions, so only the trusted file can make such a certificate a CA.
     if !constraints.map_or(is_root && issuer.version() != X509Version::V3, |constraints| constraints.ca) {
-        return Err(format!("{} is not a CA: issue it with basicConstraints=CA:TRUE", describe(issuer)));
+        return Err(Fault::NotCa.of(issuer));
     }
     if issuer.key_usage().ok().flatten().is_some_and(|usage| usage.value.flags != 0 && !usage.value.key_cert_sign()) {
-        return Err(format!("{} may not sign certificates: add keyCertSign to its key usage", describe(issuer)));
+        return Err(Fault::MayNotSign.of(issuer));
     }
     match constraints.and_then(|constraints| constraints.path_len_constraint).filter(|max| below > *max as usize) {
-        Some(max) => Err(format!("{} allows {max} CAs below it, not {below}: shorten the chain", describe(issuer))),
+        Some(max) => Err(Fault::PathTooLong { max, below }.of(issuer)),
         None => Ok(()),
     }
 }
 
 /// What a CA imposes on the certificates below it. `chain` runs from the leaf to the trusted certificate.
-fn check_chain(chain: &[&X509Certificate<'_>], usage: Use) -> Result<(), String> {
+fn check_chain(chain: &[&X509Certificate<'_>], usage: Use) -> Result<(), ChainError> {
     for certificate in chain {
         let Ok(Some(purposes)) = certificate.extended_key_usage() else { continue };
-        let (is_listed, name) = match usage {
+        let (is_listed, needed) = match usage {
             Use::Client => (purposes.value.client_auth, "clientAuth"),
             Use::Server => (purposes.value.server_auth, "serverAuth"),
         };
         if !is_listed && !purposes.value.any && !lists_no_purpose(certificate) {
-            return Err(format!("{} has another purpose: add {name} to its extended key usage", describe(certificate)));
+            return Err(Fault::OtherPurpose { needed }.of(certificate));
         }
     }
     name_constraints::check(chain)?;

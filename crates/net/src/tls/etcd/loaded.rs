@@ -4,7 +4,7 @@ use super::chain::Trust;
 use super::config::{Allowed, EtcdTlsConfig, KeyPairFiles, Side};
 use super::suites::Protocols;
 use super::verify::Verifier;
-use crate::tls::files::{TlsError, certificates, key, pem_problem, read, read_bytes};
+use crate::tls::files::{PemError, TlsError, certificates, key, read, read_bytes};
 use crate::tls::material::{Expiry, earliest_expiry};
 use crate::tls::provider::provider;
 use rustls::client::Resumption;
@@ -182,7 +182,7 @@ fn outgoing_config(
 fn revoked_serials(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let invalid = |why: String| TlsError::new(path, format!("is not a revocation list ({why}): provide DER or PEM"));
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(bytes).collect();
-    let mut lists = lists.map_err(|e| invalid(pem_problem(e)))?;
+    let mut lists = lists.map_err(|e| invalid(PemError::from(e).to_string()))?;
     if lists.is_empty() {
         lists.push(bytes.to_vec().into());
     }

@@ -1,6 +1,7 @@
 //! TLS with etcd's rules: any certificate of a trusted CA is accepted, and servers are verified by host name.
 
 mod chain;
+mod chain_error;
 #[cfg(test)]
 mod chain_tests;
 mod config;
@@ -14,7 +15,7 @@ mod suites;
 mod verify;
 
 pub use config::{Allowed, EtcdTlsConfig, KeyPairFiles, Side};
-pub use suites::{Protocols, TlsVersion};
+pub use suites::{Protocols, ProtocolsError, TlsVersion};
 
 pub(super) use chain::Trust;
 pub(super) use loaded::client_config;

@@ -1,6 +1,6 @@
 //! A CA's limits on the alternative names below it (RFC 5280, section 4.2.1.10), as etcd applies them.
 
-use super::chain::describe;
+use super::chain_error::{ChainError, Fault};
 use super::host_name::alternative_names;
 use super::subtrees::{Subtrees, is_domain};
 use std::mem::discriminant;
@@ -10,17 +10,14 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
 
 /// `chain` runs from the leaf to the trusted certificate.
-pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
+pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), ChainError> {
     for (depth, ca) in chain.iter().enumerate() {
         let Some(extension) = ca.iter_extensions().find(|e| e.oid == OID_X509_EXT_NAME_CONSTRAINTS) else { continue };
-        let Subtrees { permitted, excluded } = Subtrees::read(extension).map_err(|why| {
-            format!("{} has name constraints that cannot be read, because {why}: issue it again", describe(ca))
-        })?;
+        let Subtrees { permitted, excluded } =
+            Subtrees::read(extension).map_err(|why| Fault::NameConstraints(why).of(ca))?;
         for holder in &chain[..depth] {
             if let Some(name) = alternative_names(holder).iter().find(|name| !is_allowed(name, &permitted, &excluded)) {
-                let holder = describe(holder);
-                let ca = describe(ca);
-                return Err(format!("{holder} names {name}, which {ca} does not allow: issue it without that name"));
+                return Err(Fault::NameNotAllowed { name: name.to_string(), ca: ca.subject().to_string() }.of(holder));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Certificate policies (RFC 5280, section 6.1). etcd asks for no particular policy, so they refuse a chain only if one of its
 //! certificates requires an explicit policy and none is valid throughout.
 
-use super::chain::describe;
+use super::chain_error::{ChainError, Fault};
 use std::collections::BTreeSet;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension as Extension;
@@ -46,7 +46,7 @@ impl<'a> Stated<'a> {
 }
 
 /// `chain` runs from the leaf to the trusted certificate, whose own policies do not count.
-pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
+pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), ChainError> {
     // Only the deepest level of the RFC's tree matters: the policies that the next certificate may state.
     let mut valid = BTreeSet::from([ANY_POLICY]);
     let mut until_explicit = u32::MAX;
@@ -65,14 +65,13 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
         if depth == 0 {
             let is_required = until_explicit <= 1 || stated.require_explicit == Some(0);
             if is_required && next.is_empty() {
-                let leaf = describe(certificate);
-                return Err(format!("{leaf} lacks a certificate policy that its chain requires: issue it with one"));
+                return Err(Fault::LacksPolicy.of(certificate));
             }
             break;
         }
 
         if stated.mappings.iter().any(|(from, to)| *from == ANY_POLICY || *to == ANY_POLICY) {
-            return Err(format!("{} maps anyPolicy: issue it without that mapping", describe(certificate)));
+            return Err(Fault::MapsAnyPolicy.of(certificate));
         }
         let mapped = stated.mappings.iter().filter(|(from, _)| until_no_mapping > 0 && next.contains(from));
         let kept = next.iter().copied().filter(|policy| stated.mappings.iter().all(|(from, _)| from != policy));

@@ -16,16 +16,27 @@ pub(super) struct Subtrees<'a> {
     pub(super) excluded: Vec<GeneralName<'a>>,
 }
 
+/// What is wrong with the extension.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SubtreesError {
+    #[error("it is not valid DER")]
+    NotDer,
+    #[error("it lists no name")]
+    Empty,
+    #[error("{base:?} is not a well-formed domain, mailbox or network")]
+    Malformed { base: String },
+}
+
 impl<'a> Subtrees<'a> {
     /// Reads all of the extension, or says what is wrong with it. As in etcd, one of the lists may be empty.
-    pub(super) fn read(extension: &X509Extension<'a>) -> Result<Self, String> {
-        let subtrees = Self::decode(extension.value).ok_or("it is not valid DER")?;
+    pub(super) fn read(extension: &X509Extension<'a>) -> Result<Self, SubtreesError> {
+        let subtrees = Self::decode(extension.value).ok_or(SubtreesError::NotDer)?;
         if subtrees.permitted.is_empty() && subtrees.excluded.is_empty() {
-            return Err("it lists no name".into());
+            return Err(SubtreesError::Empty);
         }
         let mut bases = subtrees.permitted.iter().chain(&subtrees.excluded);
         if let Some(base) = bases.find(|base| !is_acceptable(base, extension.critical)) {
-            return Err(format!("{:?} is not a well-formed domain, mailbox or network", base.to_string()));
+            return Err(SubtreesError::Malformed { base: base.to_string() });
         }
         Ok(subtrees)
     }

@@ -41,6 +41,19 @@ const OMITTED: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
 
+/// Why the versions or the cipher suites cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolsError {
+    #[error("{0:?} is not a supported TLS version: use TLS1.2 or TLS1.3")]
+    UnknownVersion(String),
+    #[error("the minimum TLS version is above the maximum: lower it, or raise the maximum")]
+    MinAboveMax,
+    #[error("{0:?} is not a cipher suite: use IANA names, like {example}", example = IMPLEMENTED[7].0)]
+    UnknownSuite(String),
+    #[error("no listed cipher suite is available: add an ECDHE suite with AES-GCM or ChaCha20")]
+    NoSuite,
+}
+
 /// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
@@ -51,13 +64,13 @@ pub enum TlsVersion {
 }
 
 impl FromStr for TlsVersion {
-    type Err = String;
+    type Err = ProtocolsError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ProtocolsError> {
         match text {
             "TLS1.2" => Ok(Self::V1_2),
             "TLS1.3" => Ok(Self::V1_3),
-            _ => Err(format!("{text:?} is not a supported TLS version: use TLS1.2 or TLS1.3")),
+            _ => Err(ProtocolsError::UnknownVersion(text.to_owned())),
         }
     }
 }
@@ -83,9 +96,9 @@ impl Protocols {
     /// # Errors
     ///
     /// If a suite is unknown or nothing is left to negotiate.
-    pub fn new(min: TlsVersion, max: TlsVersion, suites: &[String]) -> Result<Self, String> {
+    pub fn new(min: TlsVersion, max: TlsVersion, suites: &[String]) -> Result<Self, ProtocolsError> {
         if min > max {
-            return Err("the minimum TLS version is above the maximum: lower it, or raise the maximum".to_owned());
+            return Err(ProtocolsError::MinAboveMax);
         }
 
         let mut listed = vec![];
@@ -94,9 +107,7 @@ impl Protocols {
             match IMPLEMENTED.iter().find(|(known, _)| known == name) {
                 Some((_, suite)) => listed.push(*suite),
                 None if OMITTED.contains(&name.as_str()) => omitted.push(name.clone()),
-                None => {
-                    return Err(format!("{name:?} is not a cipher suite: use IANA names, like {}", IMPLEMENTED[7].0));
-                }
+                None => return Err(ProtocolsError::UnknownSuite(name.clone())),
             }
         }
 
@@ -113,7 +124,7 @@ impl Protocols {
         let mut versions = vec![&TLS13, &TLS12];
         versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
         if versions.is_empty() {
-            return Err("no listed cipher suite is available: add an ECDHE suite with AES-GCM or ChaCha20".to_owned());
+            return Err(ProtocolsError::NoSuite);
         }
         Ok(Self { provider: Arc::new(provider), versions, omitted })
     }
@@ -129,7 +140,7 @@ mod tests {
     use super::TlsVersion::{V1_2, V1_3};
     use super::*;
 
-    fn count(min: TlsVersion, max: TlsVersion, suites: &[&str]) -> Result<(usize, usize), String> {
+    fn count(min: TlsVersion, max: TlsVersion, suites: &[&str]) -> Result<(usize, usize), ProtocolsError> {
         let suites: Vec<_> = suites.iter().map(|name| name.to_string()).collect();
         let protocols = Protocols::new(min, max, &suites)?;
         Ok((protocols.versions.len(), protocols.provider.cipher_suites.len()))
