@@ -8,7 +8,9 @@ use bytes::Bytes;
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_api::ids::{Position, Revision, Term, UnixMillis};
 use netsy_mvcc::watch_match::Matcher;
-use netsy_mvcc::{KeyRange, LoadEnd, RangeReader, RowMeta, RowMutation, Store, StoreConfig, ValueSource, WriteRequest};
+use netsy_mvcc::{
+    KeyRange, LoadEnd, RangeReader, RowMeta, RowMutation, Store, StoreConfig, ValueError, ValueSource, WriteRequest,
+};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -66,8 +68,8 @@ impl Clock {
 struct NoValues;
 
 impl ValueSource for NoValues {
-    fn value(&self, at: Position) -> Result<Bytes, String> {
-        Err(format!("row {at} is not asked for here"))
+    fn value(&self, at: Position) -> Result<Bytes, ValueError> {
+        Err(ValueError::NoRow(at))
     }
 }
 

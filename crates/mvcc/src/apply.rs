@@ -3,10 +3,11 @@
 use crate::effects::{Effects, MUTATIONS_MAX};
 use crate::error::{ApplyError, Error};
 use crate::store::Store;
+use crate::system_records::RecordError;
 use crate::types::Event;
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, Position, Revision};
-use netsy_api::log::{Entry, Mutation};
+use netsy_api::ids::{LeaseId, LogIndex, Position, Revision};
+use netsy_api::log::{AlarmKind, Entry, Mutation};
 use std::sync::Arc;
 
 /// The result of applying an entry.
@@ -16,6 +17,39 @@ pub struct Applied {
     pub first_position: Position,
     /// Key changes, in order.
     pub events: Vec<Event>,
+}
+
+/// How a mutation contradicts the state.
+#[derive(Debug, thiserror::Error)]
+enum Contradiction {
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error(transparent)]
+    Limit(#[from] Error),
+    #[error("a put without a key")]
+    PutWithoutKey,
+    #[error("a put names lease {0}, which does not exist")]
+    PutWithUnknownLease(LeaseId),
+    /// Each pair is a create revision and a version.
+    #[error(
+        "a put claims version {} since revision {}, here it is version {} since {}",
+        claimed.1, claimed.0, found.1, found.0
+    )]
+    PutVersion { claimed: (Revision, i64), found: (Revision, i64) },
+    #[error("a delete of a key that does not exist")]
+    DeleteOfUnknownKey,
+    #[error("a grant of lease {0}, whose id is not free")]
+    GrantOfTakenId(LeaseId),
+    #[error("a revoke of lease {0}, which does not exist")]
+    RevokeOfUnknownLease(LeaseId),
+    #[error("a revoke of lease {id}, to which {keys} keys are still attached")]
+    RevokeWithKeys { id: LeaseId, keys: usize },
+    #[error("a checkpoint of lease {0}, which does not exist")]
+    CheckpointOfUnknownLease(LeaseId),
+    #[error("a compaction to {revision}, expected a revision between {compact} and {head}")]
+    Compaction { revision: Revision, compact: Revision, head: Revision },
+    #[error("an alarm {alarm:?} of member {member_id} that changes nothing")]
+    AlarmWithoutEffect { alarm: AlarmKind, member_id: u64 },
 }
 
 impl Store {
@@ -81,19 +115,18 @@ impl Store {
     }
 }
 
-fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), String> {
+fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Contradiction> {
     if let Some(record) = mutation.as_record() {
-        return effects.record(record).map_err(|error| error.to_string());
+        return Ok(effects.record(record)?);
     }
 
-    let full = |e: Error| e.to_string();
     match mutation {
         Mutation::Put { key, value, create_revision, version, lease } => {
             if key.is_empty() {
-                return Err("a put without a key".into());
+                return Err(Contradiction::PutWithoutKey);
             }
             if lease.0 != 0 && !effects.store.lessor.contains(*lease) {
-                return Err(format!("a put names lease {lease}, which does not exist"));
+                return Err(Contradiction::PutWithUnknownLease(*lease));
             }
 
             // Copy the value, so that the cache does not keep a large receive buffer alive.
@@ -101,22 +134,19 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             let is_copied =
                 effects.store.is_copying() && *version > 1 && *create_revision <= effects.store.head.revision;
             let first = is_copied.then_some((*create_revision, *version));
-            let numbers = effects.put(key.clone(), value.clone(), cached, *lease, first).map_err(full)?;
+            let found = effects.put(key.clone(), value.clone(), cached, *lease, first)?;
 
-            if numbers != (*create_revision, *version) {
-                let (create, times) = numbers;
-                return Err(format!(
-                    "a put claims version {version} since revision {create_revision}, \
-                     here it is version {times} since {create}"
-                ));
+            let claimed = (*create_revision, *version);
+            if found != claimed {
+                return Err(Contradiction::PutVersion { claimed, found });
             }
         }
         Mutation::Delete { key } => {
             let before = effects.store.head_version(key).copied();
             if before.is_none() && !effects.store.is_copying() {
-                return Err("a delete of a key that does not exist".into());
+                return Err(Contradiction::DeleteOfUnknownKey);
             }
-            effects.tombstone(key.clone(), before).map_err(full)?;
+            effects.tombstone(key.clone(), before)?;
         }
         Mutation::LeaseGrant { id, ttl_seconds }
             if effects.store.is_migrating() && effects.store.lessor.contains(*id) =>
@@ -125,22 +155,22 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
         }
         Mutation::LeaseGrant { id, ttl_seconds } => {
             if id.0 == 0 || effects.store.lessor.contains(*id) {
-                return Err(format!("a grant of lease {id}, whose id is not free"));
+                return Err(Contradiction::GrantOfTakenId(*id));
             }
             effects.grant(*id, *ttl_seconds);
         }
         Mutation::LeaseRevoke { id } => {
             let Some(lease) = effects.store.lessor.get(*id) else {
-                return Err(format!("a revoke of lease {id}, which does not exist"));
+                return Err(Contradiction::RevokeOfUnknownLease(*id));
             };
             if !lease.keys.is_empty() {
-                return Err(format!("a revoke of lease {id}, to which {} keys are still attached", lease.keys.len()));
+                return Err(Contradiction::RevokeWithKeys { id: *id, keys: lease.keys.len() });
             }
-            effects.revoke(*id).map_err(full)?;
+            effects.revoke(*id)?;
         }
         Mutation::LeaseCheckpoint { id, remaining_seconds } => {
             if !effects.store.lessor.contains(*id) {
-                return Err(format!("a checkpoint of lease {id}, which does not exist"));
+                return Err(Contradiction::CheckpointOfUnknownLease(*id));
             }
             effects.checkpoint(*id, *remaining_seconds);
         }
@@ -148,13 +178,13 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             let compact = effects.store.head.compact;
             let head = effects.store.head.revision;
             if *revision <= compact || *revision > head || *revision < Revision(0) {
-                return Err(format!("a compaction to {revision}, expected a revision between {compact} and {head}"));
+                return Err(Contradiction::Compaction { revision: *revision, compact, head });
             }
             effects.compact(*revision);
         }
         Mutation::Alarm { member_id, alarm, active } => {
             if effects.store.alarms.contains(*member_id, *alarm) == *active {
-                return Err(format!("an alarm {alarm:?} of member {member_id} that changes nothing"));
+                return Err(Contradiction::AlarmWithoutEffect { alarm: *alarm, member_id: *member_id });
             }
             effects.alarm(*member_id, *alarm, *active);
         }

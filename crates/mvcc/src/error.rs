@@ -74,8 +74,8 @@ pub enum Error {
     ValueUnreadable {
         /// The value's row.
         at: Position,
-        /// The database's error.
-        reason: String,
+        /// The source's error.
+        reason: ValueError,
     },
 }
 
@@ -99,6 +99,20 @@ impl Error {
             Error::ValueUnreadable { .. } => ErrorKind::Unavailable,
         }
     }
+}
+
+/// Why a [`ValueSource`](crate::ValueSource) has no value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    /// The source may not read the disk. Its caller fetches the value and evaluates again.
+    #[error("it has not been fetched")]
+    NotFetched,
+    /// The database has no value at this position.
+    #[error("no row at position {0}")]
+    NoRow(Position),
+    /// The text of the database's error, whose type this crate does not know.
+    #[error("{0}")]
+    Database(String),
 }
 
 /// Why an entry or row is inconsistent with the state, which is left unchanged.

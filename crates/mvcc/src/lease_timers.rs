@@ -69,15 +69,15 @@ impl LeaseTimers {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Outcome, Renewal, Store, StoreConfig, ValueSource, WriteRequest};
+    use crate::{Outcome, Renewal, Store, StoreConfig, ValueError, ValueSource, WriteRequest};
     use bytes::Bytes;
     use netsy_api::ids::{LeaseId, Position, Term, UnixMillis};
 
     struct NoValues;
 
     impl ValueSource for NoValues {
-        fn value(&self, _: Position) -> Result<Bytes, String> {
-            Err("no value is stored".to_owned())
+        fn value(&self, _: Position) -> Result<Bytes, ValueError> {
+            Err(ValueError::NotFetched)
         }
     }
 

@@ -51,7 +51,7 @@ pub mod watch_match;
 pub use apply::Applied;
 pub use check::{all_serializable, check_delete, check_put, check_range, check_txn, is_read_only};
 pub use compaction::CompactStep;
-pub use error::{ApplyError, Error, ErrorKind};
+pub use error::{ApplyError, Error, ErrorKind, ValueError};
 pub use hash_kv::HashKv;
 pub use key_range::KeyRange;
 pub use lease_timers::LeaseTimers;

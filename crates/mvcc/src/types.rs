@@ -1,5 +1,6 @@
 //! The key-values and events that reads and watches return.
 
+use crate::error::ValueError;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
 
@@ -53,6 +54,6 @@ pub struct Event {
 
 /// Reads a value that is no longer in memory from the local database.
 pub trait ValueSource {
-    /// The value in the row at `at`. The error is a message for the operator.
-    fn value(&self, at: Position) -> Result<Bytes, String>;
+    /// The value in the row at `at`.
+    fn value(&self, at: Position) -> Result<Bytes, ValueError>;
 }

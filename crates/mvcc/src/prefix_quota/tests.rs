@@ -1,5 +1,5 @@
 use super::*;
-use crate::{Evaluated, LoadEnd, Outcome, RowMeta, RowMutation, StoreConfig, ValueSource, WriteRequest};
+use crate::{Evaluated, LoadEnd, Outcome, RowMeta, RowMutation, StoreConfig, ValueError, ValueSource, WriteRequest};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -9,8 +9,8 @@ use netsy_api::log::Entry;
 struct NoValues;
 
 impl ValueSource for NoValues {
-    fn value(&self, _: Position) -> Result<Bytes, String> {
-        Err("not stored".to_owned())
+    fn value(&self, _: Position) -> Result<Bytes, ValueError> {
+        Err(ValueError::NotFetched)
     }
 }
 

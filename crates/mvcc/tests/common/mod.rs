@@ -21,13 +21,13 @@ pub struct Rows {
 }
 
 impl ValueSource for Rows {
-    fn value(&self, at: Position) -> Result<Bytes, String> {
+    fn value(&self, at: Position) -> Result<Bytes, ValueError> {
         if at > self.written {
-            return Err(format!("row {at} is not written yet: its value must be in memory"));
+            return Err(ValueError::Database(format!("row {at} is not written yet: its value must be in memory")));
         }
         match self.rows.get(&at).map(|row| &row.mutation) {
             Some(Mutation::Put { value, .. }) => Ok(value.clone()),
-            other => Err(format!("no value in row {at}: {other:?}")),
+            _ => Err(ValueError::NoRow(at)),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use netsy_api::ids::Position;
-use netsy_mvcc::ValueSource;
+use netsy_mvcc::{ValueError, ValueSource};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -28,12 +28,12 @@ impl<'a> Lookup<'a> {
 }
 
 impl ValueSource for Lookup<'_> {
-    fn value(&self, at: Position) -> Result<Bytes, String> {
+    fn value(&self, at: Position) -> Result<Bytes, ValueError> {
         if let Some(value) = self.fetched.and_then(|fetched| fetched.get(&at)) {
             return Ok(value.clone());
         }
 
         self.missed.borrow_mut().push(at);
-        Err("it has not been fetched".to_owned())
+        Err(ValueError::NotFetched)
     }
 }

@@ -1,13 +1,13 @@
 //! The source of watch replay: committed events from the local database, and previous versions from the index.
 
 use crate::apply::store::SharedStore;
-use crate::log::disk_reads::ThreadReads;
+use crate::log::disk_reads::{DiskReadError, ThreadReads};
 use crate::watch::{CommittedEvents, History, HistoryBatch, HistoryError};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::{Mutation, Row};
 use netsy_localdb::Readers;
-use netsy_mvcc::{Event, EventKind, KvRef, OpResult, Outcome, TxnResult, ValueRef, ValueSource};
+use netsy_mvcc::{Event, EventKind, KvRef, OpResult, Outcome, TxnResult, ValueError, ValueRef, ValueSource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -44,8 +44,7 @@ impl History for StoreHistory {
     }
 
     fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError> {
-        let batch =
-            self.events.run(move |readers| read_events(readers, from, until, bytes_max)).map_err(HistoryError)?;
+        let batch = self.events.run(move |readers| read_events(readers, from, until, bytes_max))?;
         if batch.through < from && self.disk_hangs.load(Ordering::Relaxed) {
             return Err(HistoryError(format!(
                 "the disk hangs, and has yet to store revision {from}: use another node"
@@ -65,7 +64,7 @@ impl History for StoreHistory {
         let stored: Vec<Position> = found.iter().flatten().filter_map(stored_at).collect();
         if !stored.is_empty() {
             let values = self.events.run(move |readers| readers.values(&stored, usize::MAX));
-            let mut values = values.map_err(HistoryError)?.into_iter();
+            let mut values = values?.into_iter();
             for kv in &mut found {
                 if kv.as_ref().and_then(stored_at).is_some() {
                     let value = values.next().flatten();
@@ -78,7 +77,13 @@ impl History for StoreHistory {
 
     fn values(&self, at: &[Position]) -> Result<Vec<Option<Bytes>>, HistoryError> {
         let at = at.to_vec();
-        self.values.run(move |readers| readers.values(&at, usize::MAX)).map_err(HistoryError)
+        Ok(self.values.run(move |readers| readers.values(&at, usize::MAX))?)
+    }
+}
+
+impl From<DiskReadError> for HistoryError {
+    fn from(error: DiskReadError) -> Self {
+        Self(error.to_string())
     }
 }
 
@@ -177,11 +182,11 @@ fn event(row: &Row) -> Option<Event> {
 pub(crate) struct StoredValues<'a>(pub(crate) &'a Readers);
 
 impl ValueSource for StoredValues<'_> {
-    fn value(&self, at: Position) -> Result<Bytes, String> {
+    fn value(&self, at: Position) -> Result<Bytes, ValueError> {
         match self.0.value(at) {
             Ok(Some(value)) => Ok(value),
-            Ok(None) => Err(format!("no row at position {at}")),
-            Err(e) => Err(e.to_string()),
+            Ok(None) => Err(ValueError::NoRow(at)),
+            Err(e) => Err(ValueError::Database(e.to_string())),
         }
     }
 }

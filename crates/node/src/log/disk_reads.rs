@@ -50,12 +50,19 @@ impl DiskReads {
             });
             task.await.map_err(failed)?.map_err(failed)
         };
-        tokio::time::timeout(self.wait_max, finished).await.map_err(|_| failed(stalled(self.wait_max)))?
+        tokio::time::timeout(self.wait_max, finished)
+            .await
+            .map_err(|_| failed(DiskReadError::Stalled(self.wait_max)))?
     }
 }
 
-fn stalled(waited: Duration) -> String {
-    format!("a read has waited {} s for the disk: use another node", waited.as_secs())
+/// Why a read has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiskReadError {
+    #[error(transparent)]
+    Database(#[from] localdb::Error),
+    #[error("a read has waited {} s for the disk: use another node", .0.as_secs())]
+    Stalled(Duration),
 }
 
 fn failed(error: impl ToString) -> NodeError {
@@ -79,9 +86,9 @@ impl ThreadReads {
     pub(crate) fn run<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Readers) -> Result<T, localdb::Error> + Send + 'static,
-    ) -> Result<T, String> {
-        let Some(runtime) = &self.runtime else { return read(&self.readers).map_err(|error| error.to_string()) };
-        let permit = self.running.clone().try_acquire_owned().map_err(|_| stalled(WAIT_MAX))?;
+    ) -> Result<T, DiskReadError> {
+        let Some(runtime) = &self.runtime else { return Ok(read(&self.readers)?) };
+        let permit = self.running.clone().try_acquire_owned().map_err(|_| DiskReadError::Stalled(WAIT_MAX))?;
 
         let readers = self.readers.clone();
         let (done, result) = sync_channel(1);
@@ -92,7 +99,7 @@ impl ThreadReads {
             // The caller may have given up.
             let _ = done.send(read);
         });
-        result.recv_timeout(WAIT_MAX).map_err(|_| stalled(WAIT_MAX))?.map_err(|error| error.to_string())
+        Ok(result.recv_timeout(WAIT_MAX).map_err(|_| DiskReadError::Stalled(WAIT_MAX))??)
     }
 }
 
@@ -122,14 +129,14 @@ mod tests {
         let blocked = (of_thread.clone(), read());
         let blocked = netsy_runtime::spawn_blocking(move || blocked.0.run(blocked.1));
         let polls = futures::future::join_all((0..RUNNING_MAX).map(|_| of_status.run(read()))).await;
-        assert!(polls.iter().all(|poll| *poll == Err(failed(stalled(STATUS_WAIT_MAX)))));
+        assert!(polls.iter().all(|poll| *poll == Err(failed(DiskReadError::Stalled(STATUS_WAIT_MAX)))));
         assert_eq!(of_tasks.run(|_| Ok(())).await, Ok(()), "polling the status takes no client's thread");
 
         let results = futures::future::join_all((0..2 * RUNNING_MAX).map(|_| of_tasks.run(read()))).await;
-        assert!(results.iter().all(|result| *result == Err(failed(stalled(WAIT_MAX)))));
+        assert!(results.iter().all(|result| *result == Err(failed(DiskReadError::Stalled(WAIT_MAX)))));
         assert_eq!(of_tasks.running.available_permits(), 0);
-        assert_eq!(blocked.await.expect("no panic"), Err(stalled(WAIT_MAX)));
-        assert_eq!(of_thread.run(|_| Ok(())), Err(stalled(WAIT_MAX)));
+        assert!(matches!(blocked.await.expect("no panic"), Err(DiskReadError::Stalled(WAIT_MAX))));
+        assert!(matches!(of_thread.run(|_| Ok(())), Err(DiskReadError::Stalled(WAIT_MAX))));
 
         drop(hung);
         assert_eq!(of_tasks.run(read()).await, Ok(()));
