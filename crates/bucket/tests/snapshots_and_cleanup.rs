@@ -172,7 +172,7 @@ async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
     let late_rows = w.rows();
     let stream = futures::stream::once(async move {
         write_snapshot(&rival_bucket, rival_spec, stream_of(rival_rows), Some(&base_too), SMALL_PARTS).await.unwrap();
-        Ok(late_rows)
+        Ok::<_, std::io::Error>(late_rows)
     });
     let late = write_snapshot(&unkeyed(&w.bucket), w.spec(0), stream, Some(&base), SMALL_PARTS).await;
     assert!(matches!(late, Err(WriteError::NotChecked(NotChecked::Overtaken { .. }))), "{late:?}");

@@ -253,7 +253,7 @@ impl Target {
         let produce = async move {
             let send = async |rows: Result<_, Unrestorable>| {
                 let rows = rows.map_err(|reason| Error::unusable(source.name(), reason))?;
-                sender.send(Ok(rows)).await.map_err(|_| Error::Cancelled)
+                sender.send(Ok::<_, Error>(rows)).await.map_err(|_| Error::Cancelled)
             };
 
             let point = source.pin(rewriter.state.at);

@@ -17,6 +17,7 @@ use netsy_objects::layout;
 use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_runtime::low_priority::spawn_throttled;
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
 /// The state that a snapshot captures, and its writer.
@@ -106,7 +107,7 @@ impl From<BucketError> for WriteError {
 pub async fn write_snapshot(
     bucket: &KeyedBucket,
     spec: SnapshotSpec,
-    rows: impl Stream<Item = Result<Vec<Row>, String>> + Send,
+    rows: impl Stream<Item = Result<Vec<Row>, impl Display>> + Send,
     known: Option<&CheckedSnapshot>,
     options: SnapshotOptions,
 ) -> Result<CheckedSnapshot, WriteError> {
@@ -117,7 +118,7 @@ pub async fn write_snapshot(
 pub async fn write_snapshot_with_schema(
     bucket: &KeyedBucket,
     spec: SnapshotSpec,
-    rows: impl Stream<Item = Result<Vec<Row>, String>> + Send,
+    rows: impl Stream<Item = Result<Vec<Row>, impl Display>> + Send,
     known: Option<&CheckedSnapshot>,
     options: SnapshotOptions,
     schema_version: u32,
@@ -130,7 +131,7 @@ pub async fn write_snapshot_with_schema(
         PartsWriter::new(bucket, &spec, base.as_ref().map(CheckedSnapshot::manifest), key.clone(), options);
     let mut rows = std::pin::pin!(rows);
     while let Some(batch) = rows.next().await {
-        let batch = batch.map_err(|reason| WriteError::Rows { index, reason })?;
+        let batch = batch.map_err(|error| WriteError::Rows { index, reason: error.to_string() })?;
         writer.push(batch).await?;
     }
     let parts = writer.finish().await?;
