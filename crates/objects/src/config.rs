@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::bucket::Result;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Provider {
     File,
@@ -73,8 +75,9 @@ impl BucketConfig {
     }
 
     /// Checks the settings as [`crate::open`] does, without network access, credentials or side effects.
-    pub fn validate(&self) -> Result<(), String> {
-        crate::provider::validate(self).map_err(|error| error.reason)
+    /// The error's `reason` names the setting.
+    pub fn validate(&self) -> Result<()> {
+        crate::provider::validate(self)
     }
 
     /// A warning about an endpoint that comes from outside these settings and the variables.

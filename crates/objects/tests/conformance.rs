@@ -111,14 +111,14 @@ async fn azure_writes_name_the_encryption_scope() {
 async fn validate_and_open_reject_the_same_settings() {
     for dialect in common::fake::DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        assert_eq!(config(&fake).validate(), Ok(()));
+        config(&fake).validate().unwrap();
         for (key, bad) in [
             ("storage.bucket_name", BucketConfig { bucket: String::new(), ..config(&fake) }),
             ("storage.key_prefix", BucketConfig { key_prefix: "a b".into(), ..config(&fake) }),
             ("storage.endpoint", BucketConfig { allow_http: false, ..config(&fake) }),
             ("storage.class", BucketConfig { class: Some("GLACIER".into()), ..config(&fake) }),
         ] {
-            let reason = bad.validate().unwrap_err();
+            let reason = bad.validate().unwrap_err().reason;
             assert!(reason.starts_with(key), "{reason}");
             assert_eq!(open(&bad).await.unwrap_err().reason, reason);
         }

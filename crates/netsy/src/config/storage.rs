@@ -101,7 +101,7 @@ pub fn read(r: &mut Reader<'_>) -> BucketConfig {
 
     let is_each_setting_valid = r.problems.len() == earlier_problems;
     if is_each_setting_valid {
-        r.problems.extend(storage.validate().err());
+        r.problems.extend(storage.validate().err().map(|error| error.reason));
     }
     storage
 }

@@ -14,7 +14,7 @@ use object_store::CredentialProvider;
 use parking_lot::Mutex;
 
 use super::Errors;
-use crate::bucket::Result;
+use crate::bucket::{BucketError, Result};
 use crate::provider::chain;
 
 /// How often requests check the files.
@@ -131,6 +131,15 @@ impl Files {
     }
 }
 
+/// Why the rewritten files provide no working credentials.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("{}", .0.reason)]
+    Bucket(#[from] BucketError),
+    #[error("{}", chain(.0))]
+    Provider(#[from] object_store::Error),
+}
+
 struct Rereading<T> {
     current: Mutex<Provider<T>>,
     /// Locked during a rebuild, while other requests use `current`.
@@ -141,15 +150,15 @@ struct Rereading<T> {
 
 impl<T: Send + Sync + 'static> Rereading<T> {
     /// The provider of the rewritten files, or why the current one stays. A new IAM key takes seconds to work.
-    async fn replacement(&self) -> std::result::Result<Provider<T>, String> {
-        let provider = (self.make)().await.map_err(|error| error.reason)?;
-        provider.get_credential().await.map_err(|error| chain(&error))?;
+    async fn replacement(&self) -> std::result::Result<Provider<T>, Unusable> {
+        let provider = (self.make)().await?;
+        provider.get_credential().await?;
         let current = Arc::clone(&*self.current.lock());
         // Credentials that no longer work are not worth keeping.
         if let Some(trial) = self.trial.get()
             && trial(current).await.is_ok()
         {
-            trial(Arc::clone(&provider)).await.map_err(|error| error.reason)?;
+            trial(Arc::clone(&provider)).await?;
         }
         Ok(provider)
     }
@@ -177,7 +186,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Rereading<T> {
                     files.errors.files.clear();
                     tracing::info!(event = "credentials_reloaded", "using the credentials of the rewritten file");
                 }
-                Err(error) => files.fail(found, &error),
+                Err(error) => files.fail(found, &error.to_string()),
             }
         }
         let current = Arc::clone(&*self.current.lock());

@@ -348,7 +348,7 @@ mod tests {
             let builder = Setup::new(&config(bucket, region, None)).unwrap().plain_builder();
             assert_eq!(builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint).as_deref(), expected);
         }
-        let error = config("b--cnn1-az1--x-s3", "cn-north-1", None).validate().unwrap_err();
+        let error = config("b--cnn1-az1--x-s3", "cn-north-1", None).validate().unwrap_err().reason;
         assert!(error.contains("general purpose bucket"), "{error}");
     }
 
