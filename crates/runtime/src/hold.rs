@@ -51,19 +51,25 @@ pub const BUILT_IN: bool = cfg!(any(debug_assertions, feature = "failpoints"));
 
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
+/// Why the holds in a directory cannot be enabled.
+#[derive(Debug, thiserror::Error)]
+pub enum HoldError {
+    #[error("{VARIABLE}={0}: this build has no holds: use a debug build, or build with --features failpoints")]
+    NotBuiltIn(PathBuf),
+    #[error("{VARIABLE}={0}: {1}")]
+    Directory(PathBuf, io::Error),
+}
+
 /// Reads `NETSY_TEST_HOLDS`. Fails in a build without holds, and if an unknown name is held, so that no test relies on a hold
 /// that has no effect.
-pub fn enable_from_environment(failpoints: &[&str]) -> Result<(), String> {
+pub fn enable_from_environment(failpoints: &[&str]) -> Result<(), HoldError> {
     let Some(directory) = std::env::var_os(VARIABLE).map(PathBuf::from) else { return Ok(()) };
-    let setting = format!("{VARIABLE}={}", directory.display());
     if !BUILT_IN {
-        return Err(format!(
-            "{setting}: this build has no holds: use a debug build, or build with --features failpoints"
-        ));
+        return Err(HoldError::NotBuiltIn(directory));
     }
 
     publish_and_check_names(&directory, &[NAMES, failpoints].concat())
-        .map_err(|error| format!("{setting}: {error}"))?;
+        .map_err(|error| HoldError::Directory(directory.clone(), error))?;
     DIRECTORY.get_or_init(|| directory);
     Ok(())
 }

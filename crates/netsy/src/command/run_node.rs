@@ -95,7 +95,7 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     open_files::raise_limit();
     netsy_runtime::activity::track();
-    failpoint::arm_from_environment().map_err(StartError::Config)?;
+    failpoint::arm_from_environment().map_err(|error| StartError::Config(error.to_string()))?;
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_keep_alive(crate::memory::IDLE_THREAD_LIFETIME)

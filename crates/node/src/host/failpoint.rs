@@ -47,9 +47,24 @@ pub const NAMES: &[&str] = &[
     "stop.drained",
 ];
 
+/// Why a failpoint cannot be armed. `text` is the value of `NETSY_FAILPOINT`.
+#[derive(Debug, thiserror::Error)]
+pub enum FailpointError {
+    #[error("this build has no failpoints: use a debug build, or build with --features failpoints")]
+    NotBuiltIn,
+    #[error("NETSY_FAILPOINT={text}: {}", Self::NotBuiltIn)]
+    SetButNotBuiltIn { text: String },
+    #[error("NETSY_FAILPOINT={text}: {nth:?} is not a number")]
+    NotNumber { text: String, nth: String },
+    #[error("NETSY_FAILPOINT={text}: use one of {} and a count from 1", NAMES.join(", "))]
+    Unknown { text: String },
+    #[error("failpoints are armed already")]
+    ArmedAlready,
+}
+
 /// Fails if this build has no failpoints.
-pub fn require_built_in() -> Result<(), &'static str> {
-    BUILT_IN.then_some(()).ok_or("this build has no failpoints: use a debug build, or build with --features failpoints")
+pub fn require_built_in() -> Result<(), FailpointError> {
+    BUILT_IN.then_some(()).ok_or(FailpointError::NotBuiltIn)
 }
 
 struct Armed {
@@ -61,24 +76,27 @@ static ARMED: OnceLock<Option<Armed>> = OnceLock::new();
 
 /// Reads `NETSY_FAILPOINT`. An unknown name, or any name in a build without failpoints, is an error, so that a test
 /// cannot wait for a nonexistent failpoint.
-pub fn arm_from_environment() -> Result<(), String> {
+pub fn arm_from_environment() -> Result<(), FailpointError> {
     let Ok(text) = std::env::var("NETSY_FAILPOINT") else {
         return Ok(());
     };
-    require_built_in().map_err(|why| format!("NETSY_FAILPOINT={text}: {why}"))?;
+    if !BUILT_IN {
+        return Err(FailpointError::SetButNotBuiltIn { text });
+    }
     let (name, nth) = match text.split_once(':') {
         Some((name, nth)) => {
-            let nth: u64 = nth.parse().map_err(|_| format!("NETSY_FAILPOINT={text}: {nth:?} is not a number"))?;
+            let nth: u64 =
+                nth.parse().map_err(|_| FailpointError::NotNumber { text: text.clone(), nth: nth.into() })?;
             (name, nth)
         }
         None => (text.as_str(), 1),
     };
     if !NAMES.contains(&name) || nth == 0 {
-        return Err(format!("NETSY_FAILPOINT={text}: use one of {} and a count from 1", NAMES.join(", ")));
+        return Err(FailpointError::Unknown { text });
     }
     ARMED
         .set(Some(Armed { name: name.to_string(), left: AtomicU64::new(nth) }))
-        .map_err(|_| "failpoints are armed already".to_string())
+        .map_err(|_| FailpointError::ArmedAlready)
 }
 
 /// Blocks while a test holds this failpoint. Then kills the process if the failpoint is armed and has been reached the
