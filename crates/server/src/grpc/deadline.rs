@@ -53,10 +53,10 @@ pub(crate) fn unit_nanoseconds(unit: u8) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn parse(text: &'static str) -> Result<Option<Duration>, String> {
+    fn parse(text: &'static str) -> Result<Option<Duration>, Status> {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-timeout", HeaderValue::from_static(text));
-        timeout_of(&headers).map_err(|status| status.to_string())
+        timeout_of(&headers)
     }
 
     #[test]
@@ -80,7 +80,7 @@ mod tests {
             ("-1S", "strconv.ParseUint: parsing \"-1\": invalid syntax"),
             ("1 S", "strconv.ParseUint: parsing \"1 \": invalid syntax"),
         ] {
-            assert_eq!(parse(text), Err(format!("Internal: malformed grpc-timeout: {why}")));
+            assert_eq!(parse(text), Err(Status::internal(format!("malformed grpc-timeout: {why}"))));
         }
     }
 

@@ -1,11 +1,11 @@
 //! `/livez` and `/readyz`: named checks for kubelets, alone (`/readyz/NAME`) or together.
 
-use super::health::linearizable_read;
 use super::{Query, TEXT, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
 use netsy_service::Service;
+use netsy_service::status::Status;
 use std::fmt::Write as _;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -16,6 +16,23 @@ enum Check {
     NonLearner,
     NotDraining,
     Storage,
+}
+
+/// Why a check failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("the local database is damaged: {0}")]
+    Damaged(String),
+    #[error("alarm CORRUPT is active")]
+    CorruptAlarm,
+    #[error("{}", .0.message)]
+    Read(Status),
+    #[error("the node has no vote yet")]
+    Learner,
+    #[error("the server is stopping")]
+    Draining,
+    #[error("{0}")]
+    Storage(String),
 }
 
 impl Check {
@@ -30,36 +47,36 @@ impl Check {
         }
     }
 
-    async fn run(self, service: &Service) -> Result<(), String> {
+    async fn run(self, service: &Service) -> Result<(), Failure> {
         match self {
             Self::DataCorruption => {
                 if let Some(damage) = service.node().damage() {
-                    return Err(format!("the local database is damaged: {damage}"));
+                    return Err(Failure::Damaged(damage));
                 }
                 let corrupt = service.node().status().alarms.iter().any(|(_, kind)| *kind == AlarmKind::Corrupt);
-                if corrupt { Err("alarm CORRUPT is active".to_owned()) } else { Ok(()) }
+                if corrupt { Err(Failure::CorruptAlarm) } else { Ok(()) }
             }
             Self::SerializableRead => {
                 // This takes the store's lock, which shows that the node is not deadlocked.
                 service.node().revision();
                 Ok(())
             }
-            Self::LinearizableRead => linearizable_read(service).await,
+            Self::LinearizableRead => service.check_linearizable_read().await.map_err(Failure::Read),
             Self::NonLearner => {
                 if service.node().is_learner() {
-                    Err("the node has no vote yet".to_owned())
+                    Err(Failure::Learner)
                 } else {
                     Ok(())
                 }
             }
             Self::NotDraining => {
                 if service.is_draining() {
-                    Err("the server is stopping".to_owned())
+                    Err(Failure::Draining)
                 } else {
                     Ok(())
                 }
             }
-            Self::Storage => service.node().status().ready,
+            Self::Storage => service.node().status().ready.map_err(|why| Failure::Storage(why.to_string())),
         }
     }
 }

@@ -35,13 +35,8 @@ async fn failure_reason(service: &Service, query: Query<'_>) -> Option<String> {
         let why = status.storage_missed.or(status.quorum_lost).map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("RAFT NO LEADER{why}"));
     }
-    let reason = linearizable_read(service).await.err()?;
+    let reason = service.check_linearizable_read().await.err()?.message;
     // Read the status again: the wait may have revealed an object storage failure.
     let why = service.node().status().storage_missed.map(|why| format!(" ({why})")).unwrap_or_default();
     Some(format!("RANGE ERROR:{reason}{why}"))
-}
-
-/// Checks that the node can serve a linearizable read.
-pub(super) async fn linearizable_read(service: &Service) -> Result<(), String> {
-    service.check_linearizable_read().await.map_err(|status| status.message.into_owned())
 }
