@@ -449,19 +449,20 @@ async fn rotate_key(process: Arc<Process>, primary: Node) -> Result<(), String> 
     primary.set_data_key(key.id).await.map_err(|error| error.to_string())
 }
 
-async fn request(primary: Node, fault: Fault) -> Result<(), String> {
+async fn request(primary: Node, fault: Fault) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     match fault {
-        Fault::MoveTo { node } => primary.move_primary(Some(node_id(node))).await.map(drop),
-        Fault::SetQuorum { quorum } => primary.set_cluster(Some(quorum), None).await,
-        Fault::SetCopies { copies } => primary.set_cluster(None, Some(copies)).await,
-        Fault::SetElections { elections } => primary.set_elections(elections).await.map_err(|error| error.to_string()),
-        Fault::Remove { node } => primary.remove_node(node_id(node)).await,
-        _ => primary.move_primary(None).await.map(drop),
+        Fault::MoveTo { node } => drop(primary.move_primary(Some(node_id(node))).await?),
+        Fault::SetQuorum { quorum } => primary.set_cluster(Some(quorum), None).await?,
+        Fault::SetCopies { copies } => primary.set_cluster(None, Some(copies)).await?,
+        Fault::SetElections { elections } => primary.set_elections(elections).await?,
+        Fault::Remove { node } => primary.remove_node(node_id(node)).await?,
+        _ => drop(primary.move_primary(None).await?),
     }
+    Ok(())
 }
 
 /// Makes an operator's request in the background. Like the command line, the operator gives up after a while.
-fn operate<F: Future<Output = Result<(), String>> + Send + 'static>(
+fn operate<E: std::fmt::Display + Send, F: Future<Output = Result<(), E>> + Send + 'static>(
     process: &Process,
     request: impl FnOnce(Node) -> F,
 ) -> bool {

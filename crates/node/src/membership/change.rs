@@ -1,6 +1,6 @@
 //! MemberAdd, MemberPromote and MemberUpdate, on the Primary.
 
-use super::{node_id_like, share_a_url, unstarted};
+use super::{OperatorError, node_id_like, share_a_url, unstarted};
 use crate::api::Node;
 use crate::cluster::members::{Member, Members};
 use crate::cluster::wait_until;
@@ -38,7 +38,7 @@ pub enum MemberError {
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
     #[error("netsy: cannot raise copies_min to 2 for a second member: {0}")]
-    CopiesMin(String),
+    CopiesMin(OperatorError),
     /// The bucket or the quorum failed; the change may have been made.
     #[error("netsy: cannot change the membership: {0}")]
     Bucket(#[from] StartError),

@@ -3,8 +3,8 @@
 //! A single member acknowledges from its own disk. A cluster that has grown must not, also when the others have stopped. The
 //! manifest records that netsy has raised the setting, so that an operator's choice is never lowered.
 
-use super::MemberError;
 use super::change::VOTERS_TIMEOUT;
+use super::{MemberError, OperatorError};
 use crate::api::Node;
 use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
@@ -48,14 +48,14 @@ impl Node {
         }
 
         let adjusted = tokio::time::timeout(VOTERS_TIMEOUT, self.set_quorum_settings(None, Some(wanted))).await;
-        if adjusted != Ok(Ok(())) {
+        if !matches!(adjusted, Ok(Ok(()))) {
             tracing::debug!(wanted, "could not adjust copies_min to the members; retrying");
             registry.changed.notify_one();
         }
     }
 
     /// Ends the automatic setting, because an operator is about to choose `copies_min`.
-    pub(super) async fn pin_copies_min(&self) -> Result<(), String> {
+    pub(super) async fn pin_copies_min(&self) -> Result<(), OperatorError> {
         if !self.0.registry.store.is_copies_min_automatic() {
             return Ok(());
         }
@@ -65,12 +65,12 @@ impl Node {
     }
 
     /// Records in the manifest whether `copies_min` follows the members. The caller has the turn to change the members.
-    async fn store_copies_min_origin(&self, is_automatic: bool) -> Result<(), String> {
+    async fn store_copies_min_origin(&self, is_automatic: bool) -> Result<(), OperatorError> {
         let store = &self.0.registry.store;
         let _proposal = store.propose_copies_min_automatic(is_automatic);
         while store.is_copies_min_automatic() != is_automatic {
             if !self.is_primary() {
-                return Err("this node is not Primary".to_owned());
+                return Err(OperatorError::NotPrimary);
             }
             self.0.driver.request_manifest_rewrite();
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -10,6 +10,7 @@ mod flags;
 mod join;
 pub(crate) mod members;
 pub(crate) mod operator;
+mod operator_error;
 mod record;
 pub(crate) mod recover;
 mod remove;
@@ -26,6 +27,7 @@ pub(crate) use crate::cluster::founding::share_a_url;
 pub use change::MemberError;
 pub use flags::MemberFlags;
 pub use join::{Join, Joined, cluster_id};
+pub use operator_error::OperatorError;
 
 impl Node {
     /// Resolves once MemberRemove has removed this member. It should then stop gracefully.

@@ -1,5 +1,6 @@
 //! Operator requests: the cluster view, leadership transfer, quorum settings (R10) and node removal.
 
+use super::OperatorError;
 use crate::api::{Components, Node};
 use crate::cluster::durability::Durability;
 use crate::cluster::members::{Member, Members};
@@ -176,13 +177,13 @@ impl Node {
     ///
     /// Returns the new Primary once it is known to serve. That is not `to` if `to` went down during its election. The
     /// error explains why this node remains Primary.
-    pub async fn move_primary(&self, to: Option<NodeId>) -> Result<NodeId, String> {
+    pub async fn move_primary(&self, to: Option<NodeId>) -> Result<NodeId, RequestError> {
         let primary = self.transfer_leadership(to).await?;
         self.0.latency.hold_for_operator(&primary).await;
         Ok(primary)
     }
 
-    async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, String> {
+    async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, RequestError> {
         let me = &self.0.config.node_id;
         if self.is_primary() && to.as_ref() == Some(me) {
             return Ok(me.clone());
@@ -201,26 +202,23 @@ impl Node {
                 _ => false,
             };
             if !is_transient || began.elapsed() >= TRANSFER_RETRY_TIMEOUT {
-                return Err(why.to_string());
+                return Err(why);
             }
             tokio::time::sleep(TRANSFER_RETRY_PAUSE).await;
         }
     }
 
     /// Changes the quorum settings in the manifest (R10), and waits for the change. `None` leaves a setting as it is.
-    pub async fn set_cluster(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
+    pub async fn set_cluster(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), OperatorError> {
         let voters_max = self.0.config.voters_max;
         if let Some(quorum) = quorum.filter(|q| !(-1..=100).contains(q)) {
-            return Err(format!("quorum {quorum}: use -1 (majority), 0 (object storage) or a number of receipts"));
+            return Err(OperatorError::QuorumOutOfRange(quorum));
         }
         if let Some(quorum) = quorum.filter(|q| usize::try_from(*q).is_ok_and(|q| q >= voters_max)) {
-            return Err(format!(
-                "quorum {quorum}: replication.voters_max, {voters_max}, must exceed a quorum of receipts: use a \
-                 smaller quorum, or raise voters_max in the cluster file of all nodes first"
-            ));
+            return Err(OperatorError::QuorumNeedsMoreVoters { quorum, voters_max });
         }
         if let Some(copies) = copies_min.filter(|copies| !(1..=100).contains(copies)) {
-            return Err(format!("copies_min {copies}: must be from 1 to 100"));
+            return Err(OperatorError::CopiesOutOfRange(copies));
         }
 
         self.check_stated_durability(quorum, copies_min).await?;
@@ -231,7 +229,11 @@ impl Node {
     }
 
     /// Refuses settings that are weaker than a member's settings state, because the Primary would raise them again.
-    async fn check_stated_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
+    async fn check_stated_durability(
+        &self,
+        quorum: Option<i32>,
+        copies_min: Option<usize>,
+    ) -> Result<(), OperatorError> {
         if self.check_cached_durability(quorum, copies_min).is_ok() {
             return Ok(());
         }
@@ -241,7 +243,7 @@ impl Node {
         self.check_cached_durability(quorum, copies_min)
     }
 
-    fn check_cached_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
+    fn check_cached_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), OperatorError> {
         let registry = &self.0.registry;
         let Some(manifest) = registry.manifest() else { return Ok(()) };
 
@@ -263,13 +265,7 @@ impl Node {
             return Ok(());
         }
 
-        Err(format!(
-            "quorum {} with copies_min {} is less durable than the members' settings ({}): first change the cluster \
-             file or the flag of each such member and restart it, or remove the member",
-            wanted.quorum,
-            wanted.copies_min,
-            objections.join(", ")
-        ))
+        Err(OperatorError::LessDurable { quorum: wanted.quorum, copies_min: wanted.copies_min, objections })
     }
 
     /// Like [`set_cluster`](Self::set_cluster), for values that are known to be valid.
@@ -277,7 +273,7 @@ impl Node {
         &self,
         quorum: Option<i32>,
         copies_min: Option<usize>,
-    ) -> Result<(), String> {
+    ) -> Result<(), OperatorError> {
         self.0
             .driver
             .operate(OperatorRequest::SetCluster { quorum, copies_min }, || {
@@ -287,7 +283,7 @@ impl Node {
                 self.0.registry.manifest().is_some_and(fits).then_some(())
             })
             .await
-            .map_err(|error| error.to_string())
+            .map_err(OperatorError::Request)
     }
 
     /// Who elects the Primary, according to the manifest.
@@ -315,13 +311,13 @@ impl Node {
     }
 
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.
-    pub async fn remove_node(&self, gone: NodeId) -> Result<(), String> {
+    pub async fn remove_node(&self, gone: NodeId) -> Result<(), OperatorError> {
         let is_known = self.0.driver.refresh_registrations().await.get(&gone).is_some();
         if !is_known && !self.has_vote(&gone) {
-            return Err(format!("there is no node {gone}: `netsy member list` shows the members"));
+            return Err(OperatorError::UnknownNode(gone));
         }
         if self.0.peers.connected().iter().any(|remote| remote.node_id == gone) {
-            return Err(format!("node {gone} is running: stop it (SIGTERM), then remove it if it is still listed"));
+            return Err(OperatorError::NodeRuns(gone));
         }
         let name = gone.clone();
         self.0
@@ -329,8 +325,7 @@ impl Node {
             .operate(OperatorRequest::RemoveNode(gone), || {
                 self.0.registry.manifest().is_some_and(|m| m.voters.iter().all(|v| v.node_id != name)).then_some(())
             })
-            .await
-            .map_err(|error| error.to_string())?;
+            .await?;
         // The registration is marked as stopped separately. The caller's timeout bounds this wait.
         let lacks_mark = |member: &Member| !member.announced.is_stopped;
         while self.0.driver.refresh_registrations().await.get(&name).is_some_and(lacks_mark) {

@@ -1,5 +1,6 @@
 //! Recovery from quorum loss, at an operator's request (R12).
 
+use super::OperatorError;
 use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::responding_voters;
@@ -45,13 +46,12 @@ fn lost_databases<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a V
 
 impl Node {
     /// Reports what a recovery without the voting databases of the `lost` nodes would keep. Changes nothing.
-    pub async fn plan_recovery(&self, lost: &[NodeId]) -> Result<RecoveryPlan, String> {
+    pub async fn plan_recovery(&self, lost: &[NodeId]) -> Result<RecoveryPlan, OperatorError> {
         let node = &self.0;
         let manifest = node.read_manifest().await?;
         check(node, &manifest, lost)?;
         check_silent(node, &manifest, lost).await?;
-        let (object_log, term) =
-            end_of(&node.object_log).await.map_err(|e| format!("the object log cannot be read: {e}"))?;
+        let (object_log, term) = end_of(&node.object_log).await.map_err(OperatorError::LogUnreadable)?;
         let confirm = confirmation_token(&node.config.cluster_id, manifest.term, &lost_databases(&manifest, lost));
         let mut view = self.cluster_view().await;
         add_warnings(node, lost, &mut view);
@@ -62,16 +62,17 @@ impl Node {
 
     /// Declares the voting databases of the `lost` nodes lost, and waits until the cluster serves again. `confirm` is
     /// the token from [`RecoveryPlan`].
-    pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, String> {
+    pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, OperatorError> {
         let node = &self.0;
         let manifest = node.read_manifest().await?;
         let cluster = &node.config.cluster_id;
         let term = manifest.term;
         if !confirm.starts_with(&format!("{cluster}/{term}/")) {
-            return Err(format!(
-                "--confirm {confirm} does not match cluster {cluster} in term {term}: run the command without --confirm \
-                 for a current plan"
-            ));
+            return Err(OperatorError::ConfirmsOtherTerm {
+                confirm: confirm.to_owned(),
+                cluster: cluster.clone(),
+                term,
+            });
         }
 
         check(node, &manifest, &lost)?;
@@ -81,11 +82,8 @@ impl Node {
         if confirm != confirmation_token(cluster, term, &databases) {
             // The same format as in the printed plan.
             let describe = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
-            return Err(format!(
-                "--confirm {confirm} does not match the lost databases {}: run the command without --confirm for a \
-                 current plan",
-                databases.iter().map(describe).collect::<Vec<_>>().join(", ")
-            ));
+            let databases = databases.iter().map(describe).collect();
+            return Err(OperatorError::ConfirmsOtherDatabases { confirm: confirm.to_owned(), databases });
         }
 
         tracing::warn!(
@@ -100,34 +98,20 @@ impl Node {
             (recovered.is_some() && node.driver.role().has_leader()).then_some(())
         };
         let recovery = async {
-            node.driver
-                .operate(OperatorRequest::Recover { lost: lost.clone() }, done)
-                .await
-                .map_err(|error| error.to_string())?;
+            node.driver.operate(OperatorRequest::Recover { lost: lost.clone() }, done).await?;
             // Wait until this node serves, so that its own log determines what was kept.
-            self.serving()
-                .await
-                .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
+            self.serving().await.map_err(OperatorError::PrimarySilent)
         };
 
         match tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await {
             Ok(done) => done?,
             Err(_) => {
                 let kept = node.registry.manifest().filter(|m| m.term > term).and_then(|m| m.kept.clone());
-                let kept = kept.map(|v| format!(". It needs the log of {}", v.node_id));
-                return Err(format!(
-                    "the recovery has started, but the cluster is not serving after {RECOVERY_TIMEOUT:?}: check the nodes' \
-                     logs{}",
-                    kept.unwrap_or_default()
-                ));
+                return Err(OperatorError::NotServing { waited: RECOVERY_TIMEOUT, kept: kept.map(|v| v.node_id) });
             }
         }
 
-        self.unlist(&lost).await.map_err(|error| {
-            format!(
-                "the cluster serves again, but the lost nodes are still listed ({error}): use `netsy member remove`"
-            )
-        })?;
+        self.unlist(&lost).await.map_err(OperatorError::StillListed)?;
 
         let mut view = self.cluster_view().await;
         if let Some(recovered) = &mut view.recovered {
@@ -157,11 +141,9 @@ impl Node {
 
 impl Components {
     /// Reads the manifest from the bucket, bypassing the cache.
-    async fn read_manifest(&self) -> Result<Manifest, String> {
-        let found = self.registry.store.read().await.map_err(|e| format!("cluster.json cannot be read: {e}"))?;
-        let found = found.ok_or(
-            "the bucket has no cluster.json: if it was deleted, put it back or restore the cluster (docs/disasters.md)",
-        )?;
+    async fn read_manifest(&self) -> Result<Manifest, OperatorError> {
+        let found = self.registry.store.read().await.map_err(OperatorError::ManifestUnreadable)?;
+        let found = found.ok_or(OperatorError::NoManifest)?;
         let manifest = from_stored(&found);
         self.registry.observe_manifest(&manifest);
         Ok(manifest)
@@ -181,7 +163,7 @@ fn add_warnings(node: &Components, lost: &[NodeId], view: &mut ClusterView) {
 }
 
 /// Checks that these nodes can be declared lost, as far as this node knows. The engine checks the rest.
-fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
+fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), OperatorError> {
     let names = || {
         let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
         // The cluster also waits for a kept database that is not a voter.
@@ -190,20 +172,16 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
         format!("the voters are {voters}{}", kept.unwrap_or_default())
     };
 
-    if let Some(primary) = node.driver.role().leader().as_ref() {
-        return Err(format!(
-            "the cluster has Primary {primary} in term {}, so there is nothing to recover: remove a lost node with \
-             `netsy member remove`",
-            manifest.term
-        ));
+    if let Some(primary) = node.driver.role().leader() {
+        return Err(OperatorError::HasPrimary { primary, term: manifest.term });
     }
 
     if lost.is_empty() {
-        return Err(format!("no node is named: {}", names()));
+        return Err(OperatorError::NoneLost { voters: names() });
     }
     let stranger = lost.iter().find(|name| manifest.election_participants().all(|v| v.node_id != **name));
     if let Some(stranger) = stranger {
-        return Err(format!("{stranger} is not a voter: {}", names()));
+        return Err(OperatorError::NotVoter { node_id: stranger.clone(), voters: names() });
     }
 
     let connected = node.peers.connected();
@@ -212,23 +190,16 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
         me || connected.iter().any(|r| r.node_id == v.node_id && r.incarnation == v.incarnation)
     });
     match there {
-        Some(v) => Err(format!(
-            "node {} is running with its voting database, so it is not lost: remove it from --lost",
-            v.node_id
-        )),
+        Some(v) => Err(OperatorError::VoterRuns(v.node_id.clone())),
         None => Ok(()),
     }
 }
 
 /// R20: a voter that responds is not lost, even if it is not connected. It may be serving from another copy of the bucket.
-async fn check_silent(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
+async fn check_silent(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), OperatorError> {
     let voters: Vec<_> = lost_databases(manifest, lost).into_iter().collect();
     let Some(running) = responding_voters(&node.registry, &node.peers, &voters).await.pop() else { return Ok(()) };
-    Err(format!(
-        "node {} responds with its voting database and uses {:?}, so it is not lost, and a recovery would split the cluster: \
-         give all nodes the same bucket and prefix. For a separate cluster, make a copy with `netsy restore`",
-        running.node_id, running.store
-    ))
+    Err(OperatorError::VoterResponds { node_id: running.node_id, store: running.store })
 }
 
 /// The end of the longer of the object log and this node's log.

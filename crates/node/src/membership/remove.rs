@@ -41,7 +41,7 @@ impl Node {
         // If the call fails or is cancelled, the member stays listed and regains its vote.
         let _withheld = must_take_vote().then(|| node.driver.withhold_vote(node_id));
         if must_take_vote() && !member.learner {
-            self.take_vote(node_id, &draft.members).await.map_err(MemberError::VoteStays)?;
+            self.take_vote(node_id, &draft.members).await?;
         }
 
         record.remove(unix_millis());
@@ -54,17 +54,18 @@ impl Node {
             && !self.has_vote(node_id)
             && let Ok(Err(reason)) = tokio::time::timeout(VOTERS_TIMEOUT, self.remove_node(node_id.clone())).await
         {
-            tracing::debug!(%node_id, reason, "could not mark a removed member as stopped");
+            tracing::debug!(%node_id, %reason, "could not mark a removed member as stopped");
         }
         Ok(())
     }
 
     /// Waits until the engine has taken the withheld vote of `node_id`, unless that vote may outlive its member.
-    async fn take_vote(&self, node_id: &NodeId, members: &Members) -> Result<(), String> {
+    async fn take_vote(&self, node_id: &NodeId, members: &Members) -> Result<(), MemberError> {
         // The Primary gives up its own vote when it stops, for which it needs the bucket.
         if *node_id == self.0.config.node_id {
             let tested = tokio::time::timeout(VOTERS_TIMEOUT, self.test_bucket()).await;
-            tested.unwrap_or_else(|_| Err(self.why_voters_stay()))?;
+            let tested = tested.map_err(|_| self.why_voters_stay())?;
+            tested.map_err(|fault| MemberError::VoteStays(fault.to_string()))?;
             return self.await_votes_of_removed(members).await;
         }
 
@@ -85,7 +86,7 @@ impl Node {
     }
 
     /// Waits until no removed member has a vote.
-    async fn await_votes_of_removed(&self, members: &Members) -> Result<(), String> {
+    async fn await_votes_of_removed(&self, members: &Members) -> Result<(), MemberError> {
         let are_taken = wait_until(VOTERS_TIMEOUT, || !self.has_removed_voter(members)).await;
         if are_taken { Ok(()) } else { Err(self.why_voters_stay()) }
     }
@@ -94,9 +95,9 @@ impl Node {
         members.known().any(|member| member.is_removed() && self.has_vote(&member.id))
     }
 
-    fn why_voters_stay(&self) -> String {
+    fn why_voters_stay(&self) -> MemberError {
         let without_failure = "a change of the voters needs the bucket, and has not finished in time";
-        self.0.health.trouble().unwrap_or_else(|| without_failure.to_owned())
+        MemberError::VoteStays(self.0.health.trouble().unwrap_or_else(|| without_failure.to_owned()))
     }
 }
 
