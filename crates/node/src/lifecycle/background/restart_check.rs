@@ -112,9 +112,24 @@ enum Reconnection {
     /// This node can dial the peer.
     Direct,
     /// Only the peer can dial. The error is that of this node's dial.
-    OnlyByPeer(String),
+    OnlyByPeer(Unreachable),
     /// Neither can dial the other, or the peer's release needs both directions.
-    Impossible(String),
+    Impossible(Unreachable),
+}
+
+/// Why a new connection does not reach the expected node.
+#[derive(Debug, thiserror::Error)]
+enum Unreachable {
+    #[error("{0}")]
+    Probe(String),
+    #[error("{found} responds at {url}")]
+    OtherNode { found: NodeId, url: String },
+    #[error("a node of another cluster responds at {url}")]
+    OtherCluster { url: String },
+    #[error("it has no address")]
+    NoAddress,
+    #[error("it cannot dial this node, which its release needs in order to follow it")]
+    NeedsBothDirections,
 }
 
 /// Opens a new connection to each connected peer. A peer that is down is no fault of this node.
@@ -175,8 +190,7 @@ async fn reconnect(node: &Components, peer: &NodeId) -> Reconnection {
 
     let Err(error) = dial(node, peer, &urls).await else {
         if lacks_connection_that_it_needs(node, peer).await {
-            let error = "it cannot dial this node, which its release needs in order to follow it";
-            return Reconnection::Impossible(error.to_owned());
+            return Reconnection::Impossible(Unreachable::NeedsBothDirections);
         }
         return Reconnection::Direct;
     };
@@ -201,8 +215,8 @@ async fn lacks_connection_that_it_needs(node: &Components, peer: &NodeId) -> boo
 /// Responds to a `peer` that cannot dial this node, and asks whether the other direction works.
 pub(crate) async fn dial_back(node: &Components, peer: &NodeId) -> ForwardReply {
     let urls = dialed_urls(node, peer);
-    let dialed = if urls.is_empty() { Err("it has no address".to_owned()) } else { dial(node, peer, &urls).await };
-    ForwardReply::Answer(dialed.err().unwrap_or_default().into())
+    let dialed = if urls.is_empty() { Err(Unreachable::NoAddress) } else { dial(node, peer, &urls).await };
+    ForwardReply::Answer(dialed.err().map(|error| error.to_string()).unwrap_or_default().into())
 }
 
 fn dialed_urls(node: &Components, peer: &NodeId) -> Vec<String> {
@@ -211,11 +225,13 @@ fn dialed_urls(node: &Components, peer: &NodeId) -> Vec<String> {
 }
 
 /// Fails unless `peer` itself responds at one of its `urls`, which must not be empty.
-async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), String> {
+async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), Unreachable> {
     let attempts = urls.iter().map(|url| {
         Box::pin(async move {
             match find_node(node, url).await? {
-                Some(other) if other.node_id != *peer => Err(format!("{} responds at {url}", other.node_id)),
+                Some(other) if other.node_id != *peer => {
+                    Err(Unreachable::OtherNode { found: other.node_id, url: url.clone() })
+                }
                 _ => Ok(()),
             }
         })
@@ -224,10 +240,11 @@ async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), S
 }
 
 /// The node of this cluster at `url`. `None` is a node of an older release, which does not describe itself.
-async fn find_node(node: &Components, url: &str) -> Result<Option<Description>, String> {
-    match probe(node.peers.tls(), url, DIAL_TIMEOUT).await? {
+async fn find_node(node: &Components, url: &str) -> Result<Option<Description>, Unreachable> {
+    let probed = probe(node.peers.tls(), url, DIAL_TIMEOUT).await;
+    match probed.map_err(|error| Unreachable::Probe(error.to_string()))? {
         Some(other) if other.cluster_uid != node.registry.store.cluster_uid() => {
-            Err(format!("a node of another cluster responds at {url}"))
+            Err(Unreachable::OtherCluster { url: url.to_owned() })
         }
         found => Ok(found),
     }

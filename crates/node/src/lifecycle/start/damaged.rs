@@ -13,7 +13,7 @@ use crate::error::StartError;
 use crate::host::{blocking, report_files};
 use crate::integrity::{DAMAGE_REPORTS, REBUILDS};
 use async_trait::async_trait;
-use netsy_api::ids::{Incarnation, LogIndex};
+use netsy_api::ids::{Incarnation, LogIndex, NodeId};
 use netsy_api::log::{Entry, Row};
 use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::format::{ChunkInfo, LogPoint};
@@ -99,19 +99,33 @@ pub(crate) async fn quarantine(
     Ok(())
 }
 
+/// Why a damaged database must be kept.
+#[derive(Debug, thiserror::Error)]
+enum StillNeeded {
+    #[error("the bucket has no cluster with a node {0}; check the bucket, the prefix and this node's name")]
+    NotRegistered(NodeId),
+    #[error("the bucket is damaged too: its log ends at entry {end}, but entry {committed} was committed")]
+    LogEndsEarly { end: LogIndex, committed: LogIndex },
+    #[error("the bucket is damaged too: {0}")]
+    NotRestorable(StartError),
+    #[error(
+        "it may hold the only copy of acknowledged writes, and no Primary has shown otherwise; start the other voters, \
+         if there are any"
+    )]
+    Votes,
+}
+
 /// The registered incarnation if no acknowledged write depends on this node's database, or else the reason.
 async fn prove_redundant(
     config: &NodeConfig,
     store: &ManifestStore,
     log: &ObjectLog,
-) -> Result<Result<Incarnation, String>, StartError> {
+) -> Result<Result<Incarnation, StillNeeded>, StartError> {
     let me = &config.node_id;
     let registration = store.registration(me).await?;
     let manifest = store.read().await?;
     let (Some((registration, _)), Some(manifest)) = (registration, manifest) else {
-        return Ok(Err(format!(
-            "the bucket has no cluster with a node {me}; check the bucket, the prefix and this node's name"
-        )));
+        return Ok(Err(StillNeeded::NotRegistered(me.clone())));
     };
     let manifest = from_stored(&manifest);
     let database = registration.incarnation;
@@ -120,7 +134,7 @@ async fn prove_redundant(
     if bucket_has_all(&manifest) {
         let committed = CommitMark::read(&config.data_dir, database).unwrap_or_default();
         if let Some(damage) = try_restore(log, committed).await? {
-            return Ok(Err(format!("the bucket is damaged too: {damage}")));
+            return Ok(Err(damage));
         }
         return Ok(Ok(database));
     }
@@ -129,24 +143,22 @@ async fn prove_redundant(
     let elections_need_this_node =
         manifest.election_participants().any(|voter| voter.node_id == *me || voter.incarnation == database);
     if elections_need_this_node {
-        let reason = "it may hold the only copy of acknowledged writes, and no Primary has shown otherwise; start the \
-                      other voters, if there are any";
-        return Ok(Err(reason.to_owned()));
+        return Ok(Err(StillNeeded::Votes));
     }
     Ok(Ok(database))
 }
 
 /// Reads everything that a restore needs. Returns what keeps it from reaching entry `committed`, if anything.
-async fn try_restore(log: &ObjectLog, committed: LogIndex) -> Result<Option<String>, StartError> {
+async fn try_restore(log: &ObjectLog, committed: LogIndex) -> Result<Option<StillNeeded>, StartError> {
     let mut sink = Discard { records: 0, next_report: Instant::now() };
     match restore(log, &mut sink).await.map_err(StartError::from) {
         Ok(restored) => {
             let end = restored.end.last_index;
-            Ok((end < committed).then(|| format!("its log ends at entry {end}, but entry {committed} was committed")))
+            Ok((end < committed).then_some(StillNeeded::LogEndsEarly { end, committed }))
         }
         // An outage shows nothing about the bucket's contents.
         Err(error) if error.storage_is_out() => Err(error),
-        Err(error) => Ok(Some(error.to_string())),
+        Err(error) => Ok(Some(StillNeeded::NotRestorable(error))),
     }
 }
 
