@@ -10,6 +10,7 @@ use netsy_bucket::snapshot::restore::RestoreError;
 use netsy_localdb as localdb;
 use netsy_objects::{BucketError, probe};
 use netsy_protocol::rejection::Rejection;
+use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
@@ -111,6 +112,16 @@ pub(crate) enum TaskError {
     Format(#[from] FormatError),
     #[error(transparent)]
     PeerRequest(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Aborted(#[from] tokio::task::JoinError),
+    #[error("another snapshot has replaced the local database")]
+    ReplacedBySnapshot,
+    #[error("a restore has replaced the local database")]
+    ReplacedByRestore,
+    #[error("the rows read for a snapshot differ from those that were written")]
+    RowsDiffer,
+    #[error("this node's state digest differs from another source's")]
+    DigestDiffers,
     #[error("snapshot {0}: {1}")]
     Snapshot(LogIndex, Box<WriteError>),
     /// Says what is missing, such as an entry, a peer or the state that the round began with.
@@ -133,6 +144,36 @@ impl TaskError {
 #[derive(Clone, Copy, Debug, Error)]
 #[error("the node is stopping")]
 pub struct Stopping;
+
+/// What a graceful stop has left undone.
+#[derive(Clone, Debug, Error)]
+pub enum StopError {
+    /// As the engine describes it.
+    #[error("{0}")]
+    Undone(String),
+    /// The node has [failed](Ended::Failed).
+    #[error("{0}")]
+    Failed(String),
+    #[error(
+        "this node could not leave the cluster within {limit:?}; writes that were not uploaded are safe in {data_dir}"
+    )]
+    NotLeft { limit: Duration, data_dir: PathBuf },
+    #[error("the registration is not marked as stopped")]
+    NotDeregistered,
+    #[error("the bucket could not be verified within drain_timeout: keep the data directory")]
+    NotVerified,
+    #[error("the bucket was not repaired")]
+    NotRepaired,
+    #[error("a new node could not restore the cluster")]
+    NotRestorable,
+    /// Another variant, with the known obstacles to a restore.
+    #[error(
+        "{undone}; {}. Keep {data_dir}, which may be the only complete copy: remove the cause, start the node again and \
+         wait until `netsy status --check` passes",
+        obstacles.join("; ")
+    )]
+    WithObstacles { undone: Box<StopError>, obstacles: Vec<String>, data_dir: PathBuf },
+}
 
 /// Why a node has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

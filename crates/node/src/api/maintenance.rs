@@ -3,7 +3,7 @@
 use crate::api::Node;
 use crate::apply::history::StoredValues;
 use crate::apply::store::Generation;
-use crate::apply::usage;
+use crate::apply::usage::{self, UsageError};
 use crate::compaction::free_pages;
 use crate::error::NodeError;
 use crate::read::KEYS_PER_STEP;
@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Scans all rows for the prefixes with the most bytes. The caller must check that the client may read every key.
-    pub async fn usage(&self, request: &UsageRequest) -> Result<UsageResponse, String> {
+    pub async fn usage(&self, request: &UsageRequest) -> Result<UsageResponse, UsageError> {
         usage::measure(&self.0.state, &self.0.local, request).await
     }
 

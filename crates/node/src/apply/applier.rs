@@ -84,7 +84,7 @@ enum Step {
 
 /// Why a step failed. The node halts.
 #[derive(Debug, thiserror::Error)]
-enum StepError {
+pub(crate) enum StepError {
     #[error(transparent)]
     Read(#[from] localdb::Error),
     #[error(transparent)]
@@ -163,7 +163,7 @@ impl Applier {
     }
 
     /// Checks that entries which were applied before they were stored have the same positions in the database.
-    pub(crate) fn check_stored(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), String> {
+    pub(crate) fn check_stored(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), StepError> {
         let Some((_, last)) = entries.last() else { return Ok(()) };
         let Some((index, applied)) = self.unchecked.lock().take_if(|(index, _)| *index <= last.index) else {
             return Ok(());
@@ -172,7 +172,7 @@ impl Applier {
         // An earlier batch may have stored the entry just as it was applied.
         let Some((first, entry)) = entries.iter().find(|(_, entry)| entry.index == index) else { return Ok(()) };
         let stored = Position(first.0 + entry.mutations.len() as u64 - 1);
-        if stored == applied { Ok(()) } else { Err(StepError::Misplaced { index, stored, applied }.to_string()) }
+        if stored == applied { Ok(()) } else { Err(StepError::Misplaced { index, stored, applied }) }
     }
 
     /// Stops the thread.

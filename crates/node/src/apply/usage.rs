@@ -3,6 +3,7 @@
 use crate::apply::AppliedState;
 use crate::apply::store::SharedStore;
 use crate::apply::usage_tally::UsageTally;
+use crate::error::{NodeError, StartError};
 use crate::host::blocking;
 use crate::log::LocalLog;
 use netsy_api::ids::{LogIndex, Position, Revision};
@@ -18,26 +19,40 @@ const BATCH_ROWS: usize = 64;
 /// The scan holds a connection. The installation of a snapshot waits for that, and the lock's holder may wait for the
 /// installation, so waiting for the lock without a limit could deadlock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-const REPLACED: &str = "a snapshot replaced the database during the scan: try again";
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+/// Why a scan has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum UsageError {
+    #[error("a snapshot replaced the database during the scan: try again")]
+    Replaced,
+    #[error("the key index is busy: try again")]
+    Busy,
+    #[error("the scan was abandoned")]
+    Abandoned,
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error(transparent)]
+    Database(#[from] netsy_localdb::Error),
+    #[error(transparent)]
+    Task(#[from] StartError),
+}
 
 /// Measures the keys at the applied revision. Dropping the future ends the scan.
 pub(crate) async fn measure(
     state: &AppliedState,
     local: &LocalLog,
     request: &UsageRequest,
-) -> Result<UsageResponse, String> {
+) -> Result<UsageResponse, UsageError> {
     let installed = state.store.installed();
     let (pin, revision, index, generation) = {
         let store = state.store.read();
         let revision = store.visible_revision();
         (store.pin(revision), revision, store.visible_index(), store.generation())
     };
-    let _pin = pin.map_err(|error| error.to_string())?;
+    let _pin = pin.map_err(NodeError::Mvcc)?;
 
     // Applied entries may not be in the local database yet.
-    local.wait_durable(index).await.map_err(|error| error.to_string())?;
+    local.wait_durable(index).await?;
 
     // A blocking task cannot be cancelled, so the scan stops itself once `caller` is dropped.
     let caller = Arc::new(());
@@ -54,12 +69,12 @@ pub(crate) async fn measure(
     let scanned = blocking(move || with_sleeps(SLEEP_MIN, || scan.run(&readers))).await;
     drop(caller);
 
-    let usage = scanned.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    if state.store.is_replaced(generation) { Err(REPLACED.to_owned()) } else { Ok(usage) }
+    let usage = scanned??;
+    if state.store.is_replaced(generation) { Err(UsageError::Replaced) } else { Ok(usage) }
 }
 
 /// The three largest prefixes, for a log line.
-pub(crate) async fn describe_largest(state: &AppliedState, local: &LocalLog) -> Result<String, String> {
+pub(crate) async fn describe_largest(state: &AppliedState, local: &LocalLog) -> Result<String, UsageError> {
     let usage = measure(state, local, &UsageRequest { limit: 3, ..UsageRequest::default() }).await?;
     let describe = |size: &PrefixSize| {
         let prefix = size.prefix.escape_ascii().to_string();
@@ -89,9 +104,9 @@ struct Put {
 }
 
 impl Scan {
-    fn run(mut self, readers: &Readers) -> Result<UsageResponse, Failure> {
+    fn run(mut self, readers: &Readers) -> Result<UsageResponse, UsageError> {
         let mut rows = 0;
-        readers.scan::<Failure>(ScanOptions { threads: 1, ..ScanOptions::default() }, |row| {
+        readers.scan::<UsageError>(ScanOptions { threads: 1, ..ScanOptions::default() }, |row| {
             if row.revision <= self.revision {
                 self.add(row.position, row.what);
             }
@@ -118,15 +133,15 @@ impl Scan {
         }
     }
 
-    fn end_batch(&mut self) -> Result<(), Failure> {
+    fn end_batch(&mut self) -> Result<(), UsageError> {
         if self.caller.strong_count() == 0 {
-            return Err("the scan was abandoned".into());
+            return Err(UsageError::Abandoned);
         }
         if self.store.installed() != self.installed {
-            return Err(REPLACED.into());
+            return Err(UsageError::Replaced);
         }
         let Some(store) = self.store.try_read_for(LOCK_TIMEOUT) else {
-            return Err("the key index is busy: try again".into());
+            return Err(UsageError::Busy);
         };
         for put in &mut self.puts {
             put.is_live = store.is_live_at(&self.keys[put.key.clone()], put.position, self.revision);

@@ -273,7 +273,7 @@ mod tests {
         let deleted = tokio::time::timeout(Duration::from_secs(30), node.compact_wait(revision)).await;
         deleted.expect("it waits for the snapshot").expect("deleted");
         assert!(before.len() == 2 && before.iter().all(|row| !stored().contains(row)));
-        assert_eq!(snapshot.try_concat().await, Ok(before));
+        assert_eq!(snapshot.try_concat().await.expect("the rows"), before);
         node.finish().await;
     }
 }

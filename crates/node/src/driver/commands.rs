@@ -2,7 +2,7 @@
 
 use crate::driver::waiting_reads::ReadOutcome;
 use crate::driver::{Context, Driver, Workers};
-use crate::error::{Ended, Unavailable};
+use crate::error::{Ended, StopError, Unavailable};
 use crate::host::failpoint;
 use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
@@ -75,7 +75,7 @@ impl Driver {
                 self.refresh_role();
             }
             Command::Stopped { undone } => {
-                self.notices.stopped.send_replace(Some(undone.map_or(Ok(()), Err)));
+                self.notices.stopped.send_replace(Some(undone.map(StopError::Undone).map_or(Ok(()), Err)));
             }
             Command::Report(report) => self.report(report),
             Command::Wake(at) => self.timer.wake_by(at),

@@ -27,7 +27,7 @@ use crate::cluster::control::ControlCalls;
 use crate::cluster::peers::PeerLinks;
 use crate::config::NodeConfig;
 use crate::driver::waiting_reads::WaitingReads;
-use crate::error::{Ended, Unavailable};
+use crate::error::{Ended, StopError, Unavailable};
 use crate::host::Host;
 use crate::host::clock::boot_millis;
 use crate::host::fail_stop::FailStop;
@@ -132,7 +132,7 @@ struct Notices {
     /// The cluster no longer needs this node, which only finishes its requests.
     left: watch::Sender<bool>,
     /// Set at the end of a graceful stop, with what it left undone as the error.
-    stopped: watch::Sender<Option<Result<(), String>>>,
+    stopped: watch::Sender<Option<Result<(), StopError>>>,
     /// The newest compaction that every node has agreed to.
     agreed_compaction: watch::Sender<Revision>,
     /// Why the last operator request was rejected.

@@ -1,7 +1,7 @@
 //! Queries and requests from the rest of the node.
 
 use crate::driver::Driver;
-use crate::error::{RequestError, Stopping};
+use crate::error::{RequestError, StopError, Stopping};
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Nonce, Revision, Term};
@@ -196,7 +196,7 @@ impl Driver {
     }
 
     /// Starts a graceful stop. Resolves when the cluster no longer needs this node, or with what was left undone.
-    pub(crate) fn leave(&self) -> impl Future<Output = Result<(), String>> {
+    pub(crate) fn leave(&self) -> impl Future<Output = Result<(), StopError>> {
         self.handle(Input::StopWithBucketCheck);
         let mut left = self.notices.left.subscribe();
         async move {
@@ -209,12 +209,12 @@ impl Driver {
     }
 
     /// After [`leave`](Self::leave), marks the registration as stopped.
-    pub(crate) fn deregister(&self) -> impl Future<Output = Result<(), String>> {
+    pub(crate) fn deregister(&self) -> impl Future<Output = Result<(), StopError>> {
         self.handle(Event::Finish);
         self.wait_stopped()
     }
 
-    async fn wait_stopped(&self) -> Result<(), String> {
+    async fn wait_stopped(&self) -> Result<(), StopError> {
         let mut stopped = self.notices.stopped.subscribe();
         let result = stopped.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
         result.unwrap_or(Ok(()))

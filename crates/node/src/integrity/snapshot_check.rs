@@ -43,13 +43,12 @@ impl SnapshotCheck {
     /// Yields `rows`, followed by an error if they must not be published.
     pub(crate) fn guard(
         self,
-        rows: impl Stream<Item = Result<Vec<Row>, String>> + Send,
-    ) -> impl Stream<Item = Result<Vec<Row>, String>> + Send {
+        rows: impl Stream<Item = Result<Vec<Row>, TaskError>> + Send,
+    ) -> impl Stream<Item = Result<Vec<Row>, TaskError>> + Send {
         futures::stream::try_unfold((self, Box::pin(rows)), |(mut check, mut rows)| async move {
             match rows.try_next().await? {
                 Some(batch) => {
-                    let batch =
-                        bucket_digest::add(&mut check.digest, batch).await.map_err(|error| error.to_string())?;
+                    let batch = bucket_digest::add(&mut check.digest, batch).await?;
                     Ok(Some((batch, (check, rows))))
                 }
                 None => check.finish().await.map(|()| None),
@@ -57,29 +56,27 @@ impl SnapshotCheck {
         })
     }
 
-    async fn finish(self) -> Result<(), String> {
+    async fn finish(self) -> Result<(), TaskError> {
         let Self { integrity, state, digest, expected_row_sum, remote } = self;
         if integrity.state.store.is_replaced(state) {
             return refuse_replaced();
         }
         if digest.row_sum() != expected_row_sum {
-            let detail = "the rows read for a snapshot differ from those that were written";
-            integrity.local.readers.report_damage(detail);
-            return Err(detail.to_owned());
+            integrity.local.readers.report_damage(&TaskError::RowsDiffer.to_string());
+            return Err(TaskError::RowsDiffer);
         }
-        let compared = integrity.compare_with_witnesses(digest.point(), digest.finish(), remote.await).await;
-        compared.map_err(|error| error.to_string())?;
+        integrity.compare_with_witnesses(digest.point(), digest.finish(), remote.await).await?;
         if integrity.findings.status.lock().mismatch.is_some() {
-            return Err("this node's state digest differs from another source's".to_owned());
+            return Err(TaskError::DigestDiffers);
         }
         Ok(())
     }
 }
 
 /// The rows of a database that was replaced during their scan cannot be checked, so they are not published.
-fn refuse_replaced() -> Result<(), String> {
+fn refuse_replaced() -> Result<(), TaskError> {
     if is_mutant("SnapshotAcrossInstall") {
         return Ok(());
     }
-    Err("a restore has replaced the local database".to_owned())
+    Err(TaskError::ReplacedByRestore)
 }

@@ -1,5 +1,6 @@
 //! The bucket check before the last node stops: after a clean exit, operators may discard every disk.
 
+use crate::error::StopError;
 use crate::upkeep::check::BucketChecker;
 use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
 use netsy_bucket::verify::{ScrubBudget, Verdict};
@@ -13,7 +14,7 @@ const SCRUB_TIME_DIVISOR: u32 = 10;
 impl BucketChecker {
     /// Checks the bucket whenever the engine is about to give up the cluster's last vote. Returns only if a new node
     /// could not restore from it, with the reason.
-    pub(crate) async fn guard_last_vote(&self) -> String {
+    pub(crate) async fn guard_last_vote(&self) -> StopError {
         let requested = || self.driver.bucket_check_requested();
         loop {
             if let Some(term) = requested()
@@ -31,7 +32,7 @@ impl BucketChecker {
     }
 
     /// Checks the bucket until there is a verdict. The caller bounds the time.
-    pub(crate) async fn verify(&self) -> Result<(), String> {
+    pub(crate) async fn verify(&self) -> Result<(), StopError> {
         self.audit.findings.lock().is_last_stop = true;
 
         let time = self.config.drain_timeout / SCRUB_TIME_DIVISOR;
@@ -40,7 +41,7 @@ impl BucketChecker {
             // The engine reads the manifest itself before it lets the node leave.
             match self.check_and_repair(budget, false).await {
                 Verdict::Intact { fully_read } => break fully_read,
-                Verdict::Damaged(_) => return Err(self.explain("the bucket was not repaired".to_owned())),
+                Verdict::Damaged(_) => return Err(self.explain(StopError::NotRepaired)),
                 Verdict::Inconclusive(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
@@ -57,23 +58,18 @@ impl BucketChecker {
         self.log_changes();
         // The engine itself waits for the uploads.
         if !self.obstacles().is_empty() {
-            return Err(self.explain("a new node could not restore the cluster".to_owned()));
+            return Err(self.explain(StopError::NotRestorable));
         }
         tracing::info!(event = "bucket_verified", fully_read, "the bucket has every object that a restore needs");
         Ok(())
     }
 
     /// Adds the known obstacles to a restore to the reason for an incomplete stop.
-    pub(crate) fn explain(&self, undone: String) -> String {
+    pub(crate) fn explain(&self, undone: StopError) -> StopError {
         let obstacles = self.obstacles();
         if obstacles.is_empty() {
             return undone;
         }
-        format!(
-            "{undone}; {}. Keep {}, which may be the only complete copy: remove the cause, start the node again and \
-             wait until `netsy status --check` passes",
-            obstacles.join("; "),
-            self.config.data_dir.display()
-        )
+        StopError::WithObstacles { undone: Box::new(undone), obstacles, data_dir: self.config.data_dir.clone() }
     }
 }

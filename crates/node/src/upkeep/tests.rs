@@ -89,7 +89,7 @@ async fn the_last_stop_is_incomplete_if_no_wrapping_key_works() {
     for path in &paths {
         write_new_key(path);
     }
-    let undone = node.drain().await.expect_err("the disk is the only readable copy");
+    let undone = node.drain().await.expect_err("the disk is the only readable copy").to_string();
     assert!(undone.contains("needs the wrapping key"), "{undone}");
     node.finish().await;
 }

@@ -166,7 +166,7 @@ impl Snapshotter {
         let checked = tokio::select! {
             biased;
             written = write => written?,
-            () = replaced => return Err(TaskError::Missing("another snapshot has replaced the local database".to_owned())),
+            () = replaced => return Err(TaskError::ReplacedBySnapshot),
         };
         let Some(checked) = checked else { return Ok(None) };
 
@@ -223,17 +223,17 @@ impl Snapshotter {
         &self,
         state: Generation,
         end: Position,
-    ) -> impl Stream<Item = Result<Vec<Row>, String>> + Send {
+    ) -> impl Stream<Item = Result<Vec<Row>, TaskError>> + Send {
         futures::stream::try_unfold(self.local.readers.begin_stable_scan(end), move |scan| {
             let store = self.state.store.clone();
             async move {
                 let reading = scan.clone();
                 let read = netsy_runtime::spawn_blocking(move || throttled(|| read_rows(&reading)));
-                let rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                let rows = read.await??;
                 // The snapshot records this state's compaction revision. An installed snapshot may have compacted
                 // further and removed rows.
                 if !may_continue_snapshot(&store, state) {
-                    return Err("another snapshot has replaced the local database".to_string());
+                    return Err(TaskError::ReplacedBySnapshot);
                 }
                 Ok((!rows.is_empty()).then_some((rows, scan)))
             }

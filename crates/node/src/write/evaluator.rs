@@ -9,7 +9,7 @@ use crate::apply::applier::Applier;
 use crate::cluster::Registry;
 use crate::log::LocalLog;
 use crate::telemetry::metrics::Metrics;
-use crate::write::points::Points;
+use crate::write::points::{BrokenRule, Points};
 use crate::write::primary::Primary;
 use crate::write::proposal::{Proposal, Responder};
 use crate::write::{LogEvents, LogThread};
@@ -51,7 +51,7 @@ impl Evaluator {
     }
 
     /// Lets the values of this node's own entries through `durable` leave memory, and checks the write path's points.
-    pub(super) fn stored(&self, durable: LogEnd) -> Result<(), String> {
+    pub(super) fn stored(&self, durable: LogEnd) -> Result<(), BrokenRule> {
         // After a step-down, these entries may have been rolled back. The applier then decides what may be evicted.
         let Some(primary) = &self.leading else { return Ok(()) };
         let uploaded = self.local.uploaded();

@@ -15,9 +15,17 @@ pub(super) struct Points {
     pub(super) evaluated: LogIndex,
 }
 
+/// The points are out of order, which only a bug causes.
+#[derive(Debug, thiserror::Error)]
+#[error("{violation}: {points:?}")]
+pub(super) struct BrokenRule {
+    violation: &'static str,
+    points: Points,
+}
+
 impl Points {
     /// Names the first rule that is broken.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), BrokenRule> {
         let rules = [
             (self.applied <= self.committed, "an uncommitted entry is applied"),
             (self.committed <= self.evaluated, "a committed entry is not in the state"),
@@ -26,7 +34,7 @@ impl Points {
             (self.uploaded <= Some(self.evaluated), "an uploaded entry is not in the state"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
-            Some((_, broken)) => Err(format!("{broken}: {self:?}")),
+            Some((_, violation)) => Err(BrokenRule { violation, points: *self }),
             None => Ok(()),
         }
     }

@@ -343,7 +343,8 @@ impl LogWorker {
         // The local copy may complete the quorum, so the publisher must have the entries' responses and events before
         // the report below. The second evaluating thread holds this lock until it has passed them to the publisher.
         let checked = self.evaluator.lock().await.stored(self.db.end());
-        checked.and_then(|()| self.applier.check_stored(&entries)).map_err(|broken| self.halt(&broken))?;
+        checked.map_err(|broken| self.halt(&broken))?;
+        self.applier.check_stored(&entries).map_err(|broken| self.halt(&broken))?;
         self.publish_bounds();
         sending_if(self.handle.is_light(&entries), || self.report_durable(seq));
 

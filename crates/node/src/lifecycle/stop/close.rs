@@ -1,7 +1,7 @@
 //! What every program that runs a node does when the node ends.
 
 use crate::api::Node;
-use crate::error::{Ended, StartError, Unavailable};
+use crate::error::{Ended, StartError, StopError, Unavailable};
 use futures::future::BoxFuture;
 
 /// The result of [`Node::close`].
@@ -93,7 +93,7 @@ impl Node {
         let departed = self.departing().await;
         if let Err(undone) = drained.and(departed) {
             tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
-            return Exit::Incomplete(undone);
+            return Exit::Incomplete(undone.to_string());
         }
 
         // The bucket can be a local directory, which deleting the data directory would then destroy.
@@ -125,11 +125,11 @@ impl Node {
         })
     }
 
-    fn draining(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn draining(&self) -> BoxFuture<'_, Result<(), StopError>> {
         Box::pin(self.drain())
     }
 
-    fn departing(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn departing(&self) -> BoxFuture<'_, Result<(), StopError>> {
         Box::pin(async {
             let departed = self.depart().await;
             self.finish_in_time().await;

@@ -3,7 +3,7 @@
 pub(crate) mod close;
 
 use crate::api::{Components, Node};
-use crate::error::{Ended, StartError, Unavailable};
+use crate::error::{Ended, StartError, StopError, Unavailable};
 use crate::host::{blocking, failpoint};
 use crate::lifecycle::start::database::quarantine_database;
 use crate::log::progress::save_progress;
@@ -19,7 +19,7 @@ impl Node {
     /// Begins a graceful shutdown: a Primary transfers leadership, a replica leaves the voters, and the last node
     /// uploads everything to object storage. The node keeps following and serves requests during and after the drain.
     /// Returns once the cluster no longer needs it. The error describes what is unfinished.
-    pub async fn drain(&self) -> Result<(), String> {
+    pub async fn drain(&self) -> Result<(), StopError> {
         let node = &self.0;
         let had_peers = self.has_connected_peers();
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
@@ -37,12 +37,11 @@ impl Node {
         }
 
         // A replica can detect damage in the bucket, but cannot repair it.
-        let undone = "the bucket could not be verified within drain_timeout: keep the data directory";
         tokio::select! {
             biased;
             () = self.wait_for_outage() => Ok(()),
             verified = tokio::time::timeout_at(deadline, node.bucket_checker.verify()) => {
-                verified.map_err(|_| node.bucket_checker.explain(undone.to_owned()))?
+                verified.map_err(|_| node.bucket_checker.explain(StopError::NotVerified))?
             }
         }
     }
@@ -56,7 +55,7 @@ impl Node {
 
     /// Marks the node's registration as stopped. Call it after [`drain`](Self::drain), once no request is in flight.
     /// The error describes what is unfinished.
-    pub async fn depart(&self) -> Result<(), String> {
+    pub async fn depart(&self) -> Result<(), StopError> {
         let Components { host, driver, .. } = &*self.0;
         if host.is_ended() || !driver.has_left() {
             // The node has ended, or could not leave the cluster. `drain` has already reported any failure.
@@ -67,7 +66,7 @@ impl Node {
             biased;
             stopped = driver.deregister() => stopped,
             () = host.wait_ended() => Ok(()),
-            () = tokio::time::sleep(STOP_GRACE) => Err("the registration is not marked as stopped".to_string()),
+            () = tokio::time::sleep(STOP_GRACE) => Err(StopError::NotDeregistered),
         }
     }
 
@@ -146,24 +145,23 @@ impl Node {
     }
 
     /// Waits until the cluster no longer needs this node. The error describes what is unfinished.
-    async fn leave(&self) -> Result<(), String> {
+    async fn leave(&self) -> Result<(), StopError> {
         let Components { config, host, driver, bucket_checker, .. } = &*self.0;
+
+        // After a failure, acknowledged writes may be only on this node's disk, so the stop is incomplete.
+        let outcome_of_end = || host.failure().map(StopError::Failed).map_or(Ok(()), Err);
         if host.is_ended() {
-            // After a failure, acknowledged writes may be only on this node's disk, so the stop is incomplete.
-            return host.failure().map_or(Ok(()), Err);
+            return outcome_of_end();
         }
 
         let limit = config.drain_timeout + STOP_GRACE;
         let left = tokio::select! {
             biased;
             left = driver.leave() => left,
-            () = host.wait_ended() => host.failure().map_or(Ok(()), Err),
+            () = host.wait_ended() => outcome_of_end(),
             // The last voter must not give up its vote if the cluster could not be restored from the bucket.
             unrepaired = bucket_checker.guard_last_vote() => return Err(unrepaired),
-            () = tokio::time::sleep(limit) => Err(format!(
-                "this node could not leave the cluster within {limit:?}; writes that were not uploaded are safe in {}",
-                config.data_dir.display()
-            )),
+            () = tokio::time::sleep(limit) => Err(StopError::NotLeft { limit, data_dir: config.data_dir.clone() }),
         };
 
         failpoint::hit("stop.drained");
@@ -197,7 +195,8 @@ mod tests {
         let mut drained = Box::pin(node.drain());
         assert!(futures::poll!(&mut drained).is_pending());
         node.0.driver.halt("a disk that fails".into());
-        let failed = |drained: Result<(), String>| drained.is_err_and(|why| why.contains("a disk that fails"));
+        let failed =
+            |drained: Result<(), StopError>| drained.is_err_and(|why| why.to_string().contains("a disk that fails"));
         assert!(failed(drained.await), "the bucket may lack what was acknowledged");
         assert!(failed(node.drain().await), "also where it had failed before");
         drop(guard);
