@@ -82,6 +82,8 @@ impl Inventory {
 
     /// Applies a committed transaction.
     pub(crate) fn advance(&mut self, state: State, deleted: &[Position]) {
+        state.assert_follows(&self.state);
+
         let before = self.state.end.position.0;
         let after = state.end.position.0;
         self.positions.extend(before + 1..=after);

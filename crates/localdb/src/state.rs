@@ -72,6 +72,22 @@ impl State {
         self.ledger_checksum = self.ledger.checksum();
     }
 
+    /// Asserts that one transaction leads from `before` to this state. The end of the log may move either way, because of
+    /// truncation. A restore replaces the state without a transaction.
+    #[track_caller]
+    pub(crate) fn assert_follows(&self, before: &Self) {
+        assert_eq!(self.commits, before.commits + 1, "a transaction is skipped or repeated");
+        assert!(self.progress.visible_index >= before.progress.visible_index, "the visible index goes backwards");
+        assert!(
+            self.progress.partial_through >= before.progress.partial_through,
+            "a compacted entry counts as complete"
+        );
+
+        let [identity, earlier] = [self, before].map(|state| &state.ledger.identity);
+        assert!(identity.promised_term >= earlier.promised_term, "the promised term goes backwards (R2)");
+        assert!(identity.boot_counter >= earlier.boot_counter, "the boot counter goes backwards (R11)");
+    }
+
     /// The columns of `progress`; the last is the checksum.
     fn columns(&self) -> [u64; 12] {
         let Self { end, progress, .. } = self;

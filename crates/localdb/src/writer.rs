@@ -300,7 +300,8 @@ impl Writer {
         doing: &'static str,
         apply: impl FnOnce(&Connection, &mut State, &mut Vec<Position>) -> rusqlite::Result<()>,
     ) -> Result<(), Error> {
-        let mut state = self.state.clone();
+        let before = self.state.clone();
+        let mut state = before.clone();
         let mut deleted = Vec::new();
         state.commits += 1;
 
@@ -308,6 +309,7 @@ impl Writer {
         let mut is_logged = false;
         let committed = self.transaction(doing, |conn| {
             apply(conn, &mut state, &mut deleted)?;
+            state.assert_follows(&before);
             is_logged = !deleted.is_empty();
             if is_logged {
                 shared.index_cache.lock().log_deletion(state.commits, &deleted);

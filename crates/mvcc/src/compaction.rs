@@ -54,6 +54,9 @@ impl Store {
             }
         };
 
+        assert!(floor > self.compaction.finished, "physical compaction goes backwards, to {floor}");
+        assert!(floor <= self.visible.compact, "physical compaction to {floor} would remove readable history");
+
         let Self { index, cache, compaction, ledger, .. } = self;
         let next = index.compact(&from, budget, floor, |version| {
             cache.remove(version.slot, version.position);

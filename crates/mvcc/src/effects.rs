@@ -358,7 +358,11 @@ impl<'a> Effects<'a> {
         }
         let next_position = Position(first.0 + mutations.len() as u64);
         let entry = given.unwrap_or_else(|| Arc::new(Entry { index, term, time, revision, mutations }));
-        store.head = Mark { index, term, revision, next_position, compact };
+
+        let head = Mark { index, term, revision, next_position, compact };
+        head.assert_follows(&store.head);
+        store.head = head;
+
         let records = changes_records(&undo).then(|| store.head_records.clone());
         store.pending.push_back(Pending { entry: entry.clone(), after: store.head, records, undo });
         Committed { entry: Some(entry), first_position: first, events, revision }

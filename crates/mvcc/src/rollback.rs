@@ -20,6 +20,7 @@ impl Store {
             self.undo(dropped.after.index, before.next_position, &dropped.entry.mutations, dropped.undo);
             self.head = before;
         }
+        assert!(self.head.index <= last, "entry {} is not visible, but cannot be undone", self.head.index);
         Ok(())
     }
 

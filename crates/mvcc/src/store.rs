@@ -55,6 +55,17 @@ pub(crate) struct Mark {
     pub(crate) compact: Revision,
 }
 
+impl Mark {
+    /// Asserts that one entry leads from `before` to this point. A log that breaks this is refused earlier, with an error.
+    #[track_caller]
+    pub(crate) fn assert_follows(&self, before: &Self) {
+        assert!(self.index == before.index.next(), "an index is skipped or repeated: {before:?}, then {self:?}");
+        assert!(self.next_position > before.next_position, "a position is reused: {before:?}, then {self:?}");
+        assert!(self.revision >= before.revision, "the revision goes backwards: {before:?}, then {self:?}");
+        assert!(self.compact >= before.compact, "the compaction revision goes backwards: {before:?}, then {self:?}");
+    }
+}
+
 /// How to undo a mutation that is not a key change.
 #[derive(Debug)]
 pub(crate) enum Undo {
@@ -234,6 +245,7 @@ impl Store {
             && next.after.index <= index
         {
             let Some(next) = self.pending.pop_front() else { return };
+            next.after.assert_follows(&self.visible);
             self.visible = next.after;
             if let Some(records) = next.records {
                 self.visible_records = records;
@@ -269,6 +281,12 @@ impl Store {
         } else if revision < self.visible.compact {
             Err(Error::Compacted)
         } else {
+            // Revision 0 has no history to lose.
+            let removed_below = self.compacted_physically();
+            assert!(
+                removed_below <= revision.max(Revision(0)),
+                "revision {revision} is readable, but its history is gone"
+            );
             Ok(())
         }
     }
