@@ -1,8 +1,8 @@
-//! Explains what changed, and plans the writes that give a running cluster's keys the values of an earlier
-//! [`State`](netsy_backup::State). Everything here returns data: the caller prints it.
+//! Explains what changed, and gives a running cluster's keys the values of an earlier [`State`](netsy_backup::State).
+//! Everything here returns data: the caller prints it.
 //!
-//! Nothing here writes to the cluster. [`plan_undelete`] and [`plan_revert`] read it through a [`Cluster`]. The caller
-//! checks that the source holds that cluster's past, and sends the [`Step`]s of the [`Plan`] as its [`commits`].
+//! [`plan_undelete`] and [`plan_revert`] only read the cluster, as a [`CurrentState`]. The caller checks that the source
+//! holds that cluster's past. [`Prepared::write`] then sends the [`Step`]s of the [`Plan`] to a [`Cluster`].
 //!
 //! - A *container* is a Kubernetes namespace or a *definition* (CustomResourceDefinition). Deleting a container deletes
 //!   its objects.
@@ -20,7 +20,9 @@
 //! | `deletions` | Groups lost keys by their cause |
 //! | `history` | Compares and searches changes |
 //! | `plan` | The writes of a revert or an undelete, and their hazards |
+//! | `apply` | Writes a plan, and checks the result |
 
+mod apply;
 mod deletions;
 mod history;
 mod kubernetes;
@@ -28,6 +30,14 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+pub use apply::Prepared;
+pub use apply::calm::{Calm, DeletionHistory, DeletionReader, Patience, UndeleteTarget};
+pub use apply::check::{Problem, ProblemReason, claim_faults, problems};
+pub use apply::cluster::{Cluster, ClusterError};
+pub use apply::error::{ApplyError, WriteFailure};
+pub use apply::space::Shortage;
+pub use apply::volumes::Protection;
+pub use apply::write::{IfOutdated, Written};
 pub use deletions::loss::Losses;
 pub use deletions::{Deletion, Latest, Revisions, Unrest};
 pub use history::changes::{KeyChange, changes};
@@ -36,15 +46,14 @@ pub use history::difference::{Difference, Part, differences};
 pub use history::earlier::{LostKeys, Past, ValueSource};
 pub use history::index::{Index, Record};
 pub use history::survey::{Activity, Branch, Column};
-pub use kubernetes::edit::{with_owners_of, with_reclaim_policy, without_owners};
 pub use kubernetes::manager::manager;
 pub use kubernetes::object::{Object, Owner};
 pub use kubernetes::selection::{Scope, Selection};
 pub use kubernetes::subject::Subject;
-pub use kubernetes::volume::{RETAIN, Volume};
+pub use kubernetes::volume::RETAIN;
 pub use kubernetes::{Layout, decode, is_encrypted, is_secret, manifest};
 pub use plan::claims::{ClaimFault, ExpectedClaim};
-pub use plan::cluster::{Cluster, Planned};
+pub use plan::cluster::{CurrentState, Planned};
 pub use plan::commits::{Commit, Commits, commits};
 pub use plan::hazards::Warnings;
 pub use plan::revert::plan_revert;

@@ -11,7 +11,7 @@ const SPEC: u32 = 2;
 const RECLAIM_POLICY: u32 = 5;
 
 /// A PersistentVolume with another reclaim policy. `None` unless the value is protobuf or JSON, and has a policy.
-pub fn with_reclaim_policy(volume: &[u8], policy: &str) -> Option<Vec<u8>> {
+pub(crate) fn with_reclaim_policy(volume: &[u8], policy: &str) -> Option<Vec<u8>> {
     let Some(envelope) = volume.strip_prefix(MAGIC) else {
         let mut object: Value = serde_json::from_slice(volume).ok()?;
         *object.pointer_mut("/spec/persistentVolumeReclaimPolicy")? = policy.into();
@@ -28,12 +28,12 @@ pub fn with_reclaim_policy(volume: &[u8], policy: &str) -> Option<Vec<u8>> {
 }
 
 /// `None` unless the value is an object in protobuf or JSON.
-pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
     replace_owners(value, None)
 }
 
 /// `value` with the owners of `original`, which must have the same encoding.
-pub fn with_owners_of(value: &[u8], original: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn with_owners_of(value: &[u8], original: &[u8]) -> Option<Vec<u8>> {
     // Encoding the object again might not yield the original's exact bytes.
     let is_otherwise_unchanged = without_owners(original)? == value;
     if is_otherwise_unchanged { Some(original.to_vec()) } else { replace_owners(value, Some(original)) }

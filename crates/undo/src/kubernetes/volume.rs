@@ -8,7 +8,7 @@ pub const RETAIN: &str = "Retain";
 
 /// A volume's part in its binding.
 #[derive(Debug)]
-pub struct Volume {
+pub(crate) struct Volume {
     /// The UID of its claim. Empty if it is free, or only reserved for a claim's name.
     pub(crate) holder: String,
     pub policy: String,
@@ -18,7 +18,7 @@ pub struct Volume {
 
 impl Volume {
     /// `None` for a value that is encrypted, or no object.
-    pub fn of(value: &[u8]) -> Option<Self> {
+    pub(crate) fn of(value: &[u8]) -> Option<Self> {
         let document: Value = decode(value).filter(is_object)?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         Some(Self {
@@ -30,13 +30,13 @@ impl Volume {
         })
     }
 
-    pub fn is_bound(&self) -> bool {
+    pub(crate) fn is_bound(&self) -> bool {
         self.phase == "Bound"
     }
 
     /// Whether its provisioner may delete the disk at any moment. Under `Retain`, Kubernetes binds a released volume
     /// again once its claim is back.
-    pub fn is_released_for_deletion(&self) -> bool {
+    pub(crate) fn is_released_for_deletion(&self) -> bool {
         ["Released", "Failed"].contains(&self.phase.as_str()) && self.policy != RETAIN
     }
 

@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 
 /// The current keys and leases.
 #[expect(async_fn_in_trait, reason = "no caller moves the future to another thread")]
-pub trait Cluster {
+pub trait CurrentState {
     type Error: From<netsy_backup::Error> + From<io::Error>;
 
     /// Visits each key of the scopes once, and goes on to the next scope once `visit` breaks. Returns the header of the
@@ -39,7 +39,7 @@ pub struct Planned {
 }
 
 /// Gives the planner the keys in the scopes for which `observe` returns true. Its earlier state must have only such keys.
-pub(crate) async fn compare<C: Cluster>(
+pub(crate) async fn compare<C: CurrentState>(
     cluster: &C,
     scopes: &Selection,
     mut planner: Planner,
@@ -58,7 +58,7 @@ pub(crate) async fn compare<C: Cluster>(
 }
 
 /// Skips the steps that would harm Kubernetes' live objects, and returns the hazards that remain.
-pub(crate) async fn avoid_hazards<C: Cluster>(
+pub(crate) async fn avoid_hazards<C: CurrentState>(
     cluster: &C,
     plan: &mut Plan,
     values: &Values,

@@ -1,6 +1,6 @@
 //! Plans a revert or an undelete without the cluster: the end of an [`Index`] stands in for its keys and leases.
 
-use super::cluster::{Cluster, Planned};
+use super::cluster::{CurrentState, Planned};
 use super::revert::plan_revert;
 use super::undelete::{Undelete, plan_undelete};
 use crate::deletions::Deletion;
@@ -134,7 +134,7 @@ impl<'a> View<'a> {
     }
 }
 
-impl Cluster for View<'_> {
+impl CurrentState for View<'_> {
     type Error = Error;
 
     async fn each_key(

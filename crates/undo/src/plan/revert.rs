@@ -1,6 +1,6 @@
 //! Plans a revert: the writes that give the selected keys their earlier state.
 
-use super::cluster::{self, Cluster, Planned};
+use super::cluster::{self, CurrentState, Planned};
 use super::planner::Planner;
 use super::review::Review;
 use super::undelete::is_transient;
@@ -38,7 +38,7 @@ impl Changed {
 }
 
 /// `earlier` must have the keys in the subject's [`outer_scopes`](Subject::outer_scopes).
-pub async fn plan_revert<C: Cluster>(
+pub async fn plan_revert<C: CurrentState>(
     subject: &Subject,
     mut earlier: State,
     source: &impl ValueSource,

@@ -1,7 +1,7 @@
 //! Plans an undelete: the writes of the keys that existed earlier, and are absent or marked now.
 
 use super::claims::ClaimReview;
-use super::cluster::{self, Cluster, Planned};
+use super::cluster::{self, CurrentState, Planned};
 use super::planner::Planner;
 use super::review::Review;
 use super::{Action, Plan, Skip, Step, aftermath};
@@ -33,7 +33,7 @@ pub struct Undelete<'a> {
 }
 
 /// `earlier` must have the keys below the subject's [`state_prefix`](Subject::state_prefix).
-pub async fn plan_undelete<C: Cluster>(
+pub async fn plan_undelete<C: CurrentState>(
     request: &Undelete<'_>,
     mut earlier: State,
     source: &impl ValueSource,

@@ -1,32 +1,25 @@
 //! What `netsy revert` and `netsy undelete` share: their flags, and the steps from an earlier state to the writes.
 
+mod connection;
 pub mod identity;
-mod keys;
-mod owners;
 mod read;
 pub(crate) mod report;
 pub mod revert;
-mod space;
 pub mod undelete;
-mod write;
 
 use super::output::text;
 use super::progress;
 use super::source::subject::SubjectArgs;
 use super::source::{Source, SourceArgs};
-use crate::command::node_connection::Connected;
 use crate::logs;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
-use netsy_api::etcdserverpb::PutRequest;
-use netsy_backup::{Point, Timeline, Values};
+use connection::Connection;
+use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
-use netsy_undo::{
-    Commits, Layout, Plan, Planned, RETAIN, Review, Scope, Selection, with_reclaim_policy, without_owners,
-};
+use netsy_undo::{IfOutdated, Layout, Plan, Planned, Prepared, Review, Scope, Selection, Written};
 use std::ffi::OsString;
 use std::io::Write;
-use write::{IfOutdated, Written};
 
 #[derive(Args)]
 pub struct UndoArgs {
@@ -59,34 +52,6 @@ pub enum Confirmation {
     Given,
 }
 
-/// A plan that is ready to be written.
-pub struct Prepared {
-    pub plan: Plan,
-    pub values: Values,
-    pub commits: Commits,
-    /// The cluster writes each commit at once. Otherwise it gets one key at a time.
-    pub is_atomic: bool,
-}
-
-impl Prepared {
-    /// What a step writes in its commit; `None` for a deletion.
-    pub fn put(&self, index: usize) -> anyhow::Result<Option<PutRequest>> {
-        let step = &self.plan.steps[index];
-        let mut put = step.put(&self.values)?;
-        if self.plan.retained.contains(&step.key)
-            && let Some(put) = &mut put
-        {
-            put.value = with_reclaim_policy(&put.value, RETAIN).context("its reclaim policy cannot be set")?.into();
-        }
-
-        let is_detached = self.commits.detached.contains_key(&index);
-        if is_detached && let Some(put) = &mut put {
-            put.value = without_owners(&put.value).context("its owners cannot be removed")?.into();
-        }
-        Ok(put)
-    }
-}
-
 impl UndoArgs {
     pub fn selection(&self, keys: &[OsString], prefixes: &[OsString]) -> anyhow::Result<Selection> {
         ensure!(keys.iter().all(|key| !key.is_empty()), "a key is empty: name it, or pass --prefix '' for all keys");
@@ -107,8 +72,8 @@ impl UndoArgs {
     }
 
     /// Each step connects again, because a long step or a question may have outlasted the token.
-    pub async fn connect(&self) -> anyhow::Result<Connected> {
-        Ok(self.source.node.connect().await?.accepting_largest_values())
+    pub async fn connect(&self) -> anyhow::Result<Connection<'_>> {
+        Connection::open(&self.source.node).await
     }
 
     /// Fails for the bucket of another cluster.
@@ -118,7 +83,7 @@ impl UndoArgs {
         timeline.allow_stale();
 
         if !self.allow_other_cluster {
-            identity::check_identity(&timeline, &self.connect().await?).await?;
+            identity::check_identity(&timeline, &self.connect().await?.node).await?;
         }
         Ok(timeline)
     }
@@ -136,7 +101,7 @@ impl UndoArgs {
             );
         }
         if !self.allow_other_cluster {
-            identity::check_history(timeline, &self.connect().await?, plan)?;
+            identity::check_history(timeline, &self.connect().await?.node, plan)?;
         }
         Ok(())
     }
@@ -149,7 +114,7 @@ impl UndoArgs {
         }
 
         let commits = netsy_undo::commits(&plan.steps, &values, layout)?;
-        let is_atomic = plan.steps.is_empty() || write::accepts_plans(&self.connect().await?).await?;
+        let is_atomic = plan.steps.is_empty() || self.connect().await?.accepts_plans().await?;
         Ok((Prepared { plan, values, commits, is_atomic }, review))
     }
 
@@ -169,7 +134,10 @@ impl UndoArgs {
             return Ok(None);
         }
 
-        let has_space = progress::run(async |_| space::require(self, prepared).await);
+        let has_space = progress::run(async |_| match prepared.shortage(&self.connect().await?).await? {
+            Some(shortage) => bail!(report::shortage(&shortage)),
+            None => Ok(()),
+        });
         if self.dry_run {
             // A dry run succeeds with any plan, so that scripts can list it.
             if let Err(error) = has_space {
@@ -182,8 +150,10 @@ impl UndoArgs {
         if confirmation == Confirmation::Needed {
             self.confirm()?;
         }
-        progress::run(async |progress| write::write_plan(&self.connect().await?, prepared, if_outdated, progress).await)
-            .map(Some)
+        progress::run(async |progress| {
+            let written = prepared.write(&self.connect().await?, if_outdated, progress).await;
+            written.map(Some).map_err(|error| report::with_remedy(error, prepared))
+        })
     }
 }
 

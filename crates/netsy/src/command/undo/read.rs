@@ -10,7 +10,7 @@ use netsy_api::etcdserverpb::{
 use netsy_api::ids::LeaseId;
 use netsy_api::mvccpb::KeyValue;
 use netsy_runtime::progress::Progress;
-use netsy_undo::{Cluster, Scope, Selection};
+use netsy_undo::{CurrentState, Scope, Selection};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -20,7 +20,7 @@ pub struct LiveCluster<'a> {
     pub progress: &'a Progress,
 }
 
-impl Cluster for LiveCluster<'_> {
+impl CurrentState for LiveCluster<'_> {
     type Error = anyhow::Error;
 
     async fn each_key(
@@ -28,7 +28,7 @@ impl Cluster for LiveCluster<'_> {
         scopes: &Selection,
         visit: impl FnMut(&KeyValue) -> ControlFlow<()>,
     ) -> anyhow::Result<ResponseHeader> {
-        each_key(&self.args.connect().await?, scopes, self.progress, visit).await
+        each_key(&self.args.connect().await?.node, scopes, self.progress, visit).await
     }
 
     async fn ended_leases(&self, leases: BTreeSet<LeaseId>) -> anyhow::Result<BTreeSet<LeaseId>> {
@@ -36,7 +36,7 @@ impl Cluster for LiveCluster<'_> {
             return Ok(leases);
         }
 
-        let node = self.args.connect().await?;
+        let node = self.args.connect().await?.node;
         let mut ended = BTreeSet::new();
         for id in leases {
             let request = LeaseTimeToLiveRequest { id: id.0, keys: false };
@@ -74,11 +74,6 @@ async fn each_key(
     }
 
     header.context("the response has no header")
-}
-
-pub async fn current(node: &Connected, key: &[u8]) -> anyhow::Result<Option<KeyValue>> {
-    let request = RangeRequest { key: key.to_vec().into(), ..Default::default() };
-    Ok(node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await?.kvs.pop())
 }
 
 /// A zero byte means no end.

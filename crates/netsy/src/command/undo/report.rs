@@ -1,15 +1,20 @@
 //! Puts a plan, and what it leaves out or endangers, into words.
 
-use super::Prepared;
 use crate::command::output::{count, escaped, text};
 use crate::command::source::shell::Commands;
+use crate::command::status_text::binary_size;
 use crate::logs;
 use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
-use netsy_undo::{Plan, Remainder, Review, Skip, Warnings};
+use netsy_undo::{
+    ApplyError, ClaimFault, ClusterError, ExpectedClaim, Plan, Prepared, Remainder, Review, Shortage, Skip, Warnings,
+};
 
 /// Of a longer list, a message names only the start.
 const NAMED_MAX: usize = 5;
 const TRANSIENT: &str = "Events, IPAddresses, and Pods that a controller replaces";
+/// How to make space for deleted keys.
+const SPACE_REMEDY: &str = "deleted and overwritten values count against a quota until a compaction. Run `etcdctl \
+    compact` with the current revision, which leaves the bucket's history as it is, or raise the quota";
 
 /// One line for each key.
 pub fn describe(plan: &Plan, review: &Review) -> String {
@@ -166,5 +171,76 @@ pub fn warn(prepared: &Prepared, review: &Review, commands: &Commands) {
     ];
     for warning in warnings(plan, review, commands).into_iter().chain(own.into_iter().flatten()) {
         logs::on_stderr(&format!("warning: {warning}"));
+    }
+}
+
+/// Why a plan is not begun.
+pub fn shortage(shortage: &Shortage) -> String {
+    let [needed, free, quota] = [shortage.needed_bytes, shortage.free_bytes, shortage.quota_bytes].map(binary_size);
+    let lack = match &shortage.prefix {
+        Some(prefix) => format!("{needed} below {}, and {free} of its quota", text(prefix)),
+        None => format!("{needed}, and {free} of the database's quota"),
+    };
+    format!("nothing was written, because the plan needs {lack} of {quota} is free: {SPACE_REMEDY}")
+}
+
+/// Adds what to do after a commit has failed.
+pub fn with_remedy(error: ApplyError, Prepared { plan, commits, .. }: &Prepared) -> anyhow::Error {
+    let ApplyError::Commit { index, source } = error else { return error.into() };
+    let count = commits.commits.len();
+    let at = plan.at.revision;
+    let which = if count == 1 { "the plan".to_owned() } else { format!("part {} of {count}", index + 1) };
+    let again = format!("run the command again with --to {at} for what is missing");
+
+    let mut remedy = match *source {
+        ApplyError::Cluster(ClusterError::NoSpace(_)) => {
+            format!("{which} was not written: {SPACE_REMEDY}. Then {again}")
+        }
+        ApplyError::Cluster(ClusterError::TooLarge(_) | ClusterError::Refused(_)) => {
+            format!("{which} was refused; remove the cause, and then {again}")
+        }
+        _ => format!("{which} is written either whole or not at all; {again}"),
+    };
+    for index in commits.detached.keys() {
+        remedy +=
+            &format!("\n{} may lack its owners: pass it to `netsy revert --to {at}`", text(&plan.steps[*index].key));
+    }
+    anyhow::Error::new(*source).context(remedy)
+}
+
+/// One line, with what can still be done.
+pub fn claim_fault(key: &[u8], expected: &ExpectedClaim, fault: ClaimFault) -> String {
+    let claim = format!("the claim {}", text(key));
+    let volume = format!("the volume {}", text(expected.volume.as_deref().unwrap_or_default()));
+    let retain = "Check that its persistentVolumeReclaimPolicy is Retain";
+    let if_lost = "If the disk is gone, restore its data from a backup";
+
+    match fault {
+        ClaimFault::Missing => {
+            format!(
+                "{claim} is not back, so {volume} is released. {retain}, and pass the claim's key to `netsy undelete`"
+            )
+        }
+        ClaimFault::Terminating => format!(
+            "{claim} is terminating, and Kubernetes releases its volume once no Pod uses it. Keep its Pods running, and \
+             pass that key to `netsy undelete`. If the claim is meant to go, pass it to --exclude"
+        ),
+        ClaimFault::Replaced => format!(
+            "{claim} was created again, without {volume}. {retain}. To use that volume, stop whatever creates the claim, \
+             delete the new claim, and run `netsy undelete` with --to"
+        ),
+        ClaimFault::VolumeMissing => {
+            format!("{volume} of {claim} was deleted. If its disk exists, pass that key to `netsy undelete`. {if_lost}")
+        }
+        ClaimFault::VolumeTerminating => format!(
+            "{volume} of {claim} is terminating. {retain} and that its disk exists, and pass that key to `netsy undelete`"
+        ),
+        ClaimFault::VolumeReleased => format!(
+            "{volume} of {claim} was released, and its provisioner may have deleted the disk. {retain} and that the disk \
+             exists. {if_lost}"
+        ),
+        ClaimFault::VolumeTaken => {
+            format!("{volume} of {claim} belongs to another claim now. Check which claim should have its data")
+        }
     }
 }

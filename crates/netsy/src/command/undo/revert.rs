@@ -1,7 +1,6 @@
 //! `netsy revert`.
 
 use super::read::LiveCluster;
-use super::write::{IfOutdated, Written};
 use super::{Confirmation, UndoArgs, report};
 use crate::command::output::{count, text};
 use crate::command::progress;
@@ -13,7 +12,7 @@ use anyhow::ensure;
 use clap::Args;
 use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
-use netsy_undo::{Past, Planned, Scope, Subject, plan_revert};
+use netsy_undo::{IfOutdated, Past, Planned, Scope, Subject, Written, plan_revert};
 use std::ffi::OsString;
 
 #[derive(Args)]
@@ -67,8 +66,8 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     for (step, written) in plan.steps.iter().zip(&written) {
         match written {
             Written::At(_) => {}
-            Written::Changed => left.push((step, "it changed after the plan was made")),
-            Written::Failed(reason) => left.push((step, reason.as_str())),
+            Written::Changed => left.push((step, "it changed after the plan was made".to_owned())),
+            Written::Failed(reason) => left.push((step, reason.to_string())),
         }
     }
 

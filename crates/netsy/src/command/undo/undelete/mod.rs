@@ -1,17 +1,10 @@
 //! `netsy undelete`.
 
-mod check;
-mod claims;
-mod history;
 mod plan;
-mod volumes;
 
-use super::undelete::history::Target;
-use super::undelete::plan::{Planning, Proposal, needs_rescue};
-use super::undelete::volumes::Protection;
-use super::write::{IfOutdated, Outdated, Written};
+use super::undelete::plan::{Planning, Proposal};
 use super::{Confirmation, UndoArgs, report};
-use crate::command::output::{count, text};
+use crate::command::output::{count, escaped, text};
 use crate::command::progress;
 use crate::command::source::point;
 use crate::command::source::shell::Commands;
@@ -21,7 +14,10 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy_api::ids::Revision;
 use netsy_backup::Point;
-use netsy_undo::{ExpectedClaim, Layout, Revisions, Scope, Skip};
+use netsy_undo::{
+    ApplyError, ExpectedClaim, IfOutdated, Layout, ProblemReason, Protection, RETAIN, Revisions, Scope, Skip,
+    UndeleteTarget, Written,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 
@@ -55,9 +51,9 @@ pub struct UndeleteArgs {
 
 pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
     let target = match (args.range, args.to) {
-        (Some(revisions), _) => Target::Range(revisions),
-        (None, Some(point)) => Target::Point(point),
-        (None, None) => Target::Latest { since: args.since, until: Revision(i64::MAX) },
+        (Some(revisions), _) => UndeleteTarget::Range(revisions),
+        (None, Some(point)) => UndeleteTarget::Point(point),
+        (None, None) => UndeleteTarget::Latest { since: args.since, until: Revision(i64::MAX) },
     };
     let mut undelete = Undelete {
         args,
@@ -69,8 +65,12 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
     };
 
     let result = undelete.plan_and_write();
-    if let Some(protection) = &undelete.protection {
-        protection.warn_of_retained();
+    for (key, policy) in undelete.protection.iter().flat_map(|protection| &protection.retained) {
+        logs::on_stderr(&format!(
+            "warning: {} keeps the reclaim policy {RETAIN}: set it back to {} once the volume is bound to its claim",
+            text(key),
+            escaped(policy.as_bytes())
+        ));
     }
     result
 }
@@ -79,7 +79,7 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
 struct Undelete<'a> {
     args: &'a UndeleteArgs,
     layout: Layout,
-    target: Target,
+    target: UndeleteTarget,
     /// `Some` once the endangered volumes have been protected.
     protection: Option<Protection>,
     /// The keys of a plan that the operator has confirmed, and that was put off for its volumes' sake.
@@ -91,7 +91,7 @@ struct Undelete<'a> {
 impl Undelete<'_> {
     fn plan_and_write(&mut self) -> anyhow::Result<()> {
         let mut proposal = self.propose()?;
-        while needs_rescue(&proposal.review, self.protection.as_ref()) && !self.args.undo.dry_run {
+        while proposal.review.rescue.is_needed(self.protection.as_ref()) && !self.args.undo.dry_run {
             self.protect_volumes(&proposal)?;
             proposal = self.propose()?;
         }
@@ -143,14 +143,27 @@ impl Undelete<'_> {
             self.confirmed = proposal.prepared.plan.steps.iter().map(|step| step.key.clone()).collect();
         }
 
+        let Proposal { prepared, review, .. } = proposal;
         let protection = self.protection.get_or_insert_default();
         progress::run(async |progress| {
             progress.begin("protecting the volumes");
-            protection.write(&self.args.undo.connect().await?, proposal, &self.confirmed, &self.layout).await?;
+            let mut failures = 0;
+            let report = |error: ApplyError| {
+                logs::on_stderr(&format!("not protected: {:#}", anyhow::Error::new(error)));
+                failures += 1;
+            };
+            let cluster = self.args.undo.connect().await?;
+            protection.write(&cluster, prepared, &review.rescue, &self.confirmed, &self.layout, report).await;
+
+            let remedy = "set each volume's reclaim policy to Retain with kubectl now, and remove the cause above";
+            ensure!(failures == 0, "{} could not be protected: {remedy}", count(failures, "object"));
             netsy_runtime::hold::point("undelete.protected").await;
             Ok(())
         })?;
-        say(&format!("{protection}\n"))
+
+        let volumes = count(protection.retained.len(), "volume");
+        let objects = count(protection.revived_count, "terminating object");
+        say(&format!("Set {volumes} to {RETAIN}, and revived {objects}. Planning the rest again.\n"))
     }
 
     /// A controller that has created one claim again has probably bound it to a new, empty volume.
@@ -209,7 +222,7 @@ impl Undelete<'_> {
         let confirmation = if is_confirmed { Confirmation::Given } else { Confirmation::Needed };
 
         let applied = self.args.undo.apply(&proposal.prepared, IfOutdated::WriteNothing, confirmation);
-        if let Some(Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
+        if let Some(ApplyError::Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
             return Ok(Some(plan.steps[*index].key.clone()));
         }
 
@@ -231,7 +244,7 @@ impl Undelete<'_> {
     fn check_objects(&self, proposal: &Proposal, written: &[Written]) -> anyhow::Result<()> {
         let Proposal { prepared, review, selection, .. } = proposal;
         let mut problems = progress::run(async |progress| {
-            check::problems(&self.args.undo.connect().await?, prepared, written, review, progress).await
+            Ok(netsy_undo::problems(&self.args.undo.connect().await?, prepared, written, review, progress).await?)
         })
         .context("the plan was written, but it is not known whether the objects have stayed")?;
 
@@ -251,7 +264,7 @@ impl Undelete<'_> {
         problems.retain(|problem| !problem.is_derived);
         let failed = count(problems.len(), "key");
         ensure!(
-            !problems.iter().any(|problem| problem.is_contested),
+            problems.iter().all(|problem| matches!(problem.reason, ProblemReason::Failed(_))),
             "{failed} not undeleted: stop whatever writes or deletes them, remove any replacements, and run the command \
              again with --to {}",
             plan.at.revision
@@ -275,11 +288,11 @@ impl Undelete<'_> {
 
         let faults = progress::run(async |progress| {
             progress.begin("checking the claims' volumes");
-            claims::faults(&undo.connect().await?, &self.claims, &self.layout).await
+            Ok(netsy_undo::claim_faults(&undo.connect().await?, &self.claims, &self.layout).await?)
         })
         .context("the plan was written, but it is not known whether the claims have their volumes")?;
         for (key, fault) in &faults {
-            logs::on_stderr(&claims::explain(key, &self.claims[*key], *fault));
+            logs::on_stderr(&report::claim_fault(key, &self.claims[*key], *fault));
         }
 
         if let Some(protection) = &mut self.protection {
@@ -287,7 +300,7 @@ impl Undelete<'_> {
             let safe_volumes = safe_claims.filter_map(|(_, claim)| claim.volume.as_deref()).collect();
             let restored = progress::run(async |progress| {
                 progress.begin("waiting until the volumes are bound");
-                protection.restore_policies(&undo.connect().await?, safe_volumes).await
+                Ok(protection.restore_policies(&undo.connect().await?, safe_volumes).await?)
             })?;
             if restored > 0 {
                 say(&format!("Restored the reclaim policy of {}.\n", count(restored, "bound volume")))?;

@@ -1,20 +1,20 @@
 //! Makes the plan of an undelete from the bucket and the running cluster.
 
-use super::history::{Calm, History, Reader, Target};
-use super::volumes::Protection;
 use crate::command::output::{self, count, text};
 use crate::command::progress;
 use crate::command::source::{self, subject};
 use crate::command::undo::read::LiveCluster;
-use crate::command::undo::{Prepared, UndoArgs, report};
+use crate::command::undo::{UndoArgs, report};
 use crate::logs;
 use anyhow::{bail, ensure};
 use netsy_backup::{Point, State, Timeline, utc};
 use netsy_runtime::progress::Progress;
 use netsy_undo::{
-    Deletion, Latest, Losses, LostKeys, Past, Planned, Review, Scope, Selection, Subject, Undelete, plan_undelete,
+    Calm, Deletion, DeletionHistory, DeletionReader, Latest, Losses, LostKeys, Past, Patience, Planned, Prepared,
+    Protection, Review, Scope, Selection, Subject, Undelete, UndeleteTarget, plan_undelete,
 };
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// An earlier deletion that ended this shortly before may belong to the same mistake.
 const RELATED_MS_MAX: i64 = 15 * 60 * 1000;
@@ -31,14 +31,6 @@ pub struct Proposal {
 /// A plan that may still be refused, with its notes.
 type Draft = (Planned, Vec<String>);
 
-/// Whether something must be written before the plan, given what has been written already.
-pub fn needs_rescue(review: &Review, protection: Option<&Protection>) -> bool {
-    match protection {
-        Some(protection) => protection.lacks_any_of(&review.rescue),
-        None => !review.rescue.is_empty(),
-    }
-}
-
 pub struct Planning<'a> {
     pub args: &'a UndoArgs,
     pub timeline: &'a Timeline,
@@ -50,33 +42,33 @@ pub struct Planning<'a> {
 impl Planning<'_> {
     /// Waits until Kubernetes has ceased deleting, unless a disk is in danger and has not been protected yet. Narrows
     /// `target` to the deletion that it has found, so that a newer one cannot take its place.
-    pub async fn propose(&self, target: &mut Target) -> anyhow::Result<Proposal> {
+    pub async fn propose(&self, target: &mut UndeleteTarget) -> anyhow::Result<Proposal> {
         let reader = &self.reader();
         let mut calm = Calm::new(reader);
         loop {
-            let is_current = reader.await_upload(*target).await?;
+            let is_current = reader.await_upload(&self.args.connect().await?, *target).await?;
 
             let (drafted, remaining) = match *target {
-                Target::Point(point) => {
+                UndeleteTarget::Point(point) => {
                     // A wrong point must be refused before the history is read from there.
                     let earlier = self.state_at(point).await?;
 
                     // Damage after the point need not keep the keys from coming back.
                     let history = optional(reader.read(*target, is_current).await, "the changes after the point");
-                    let remaining = history.as_ref().map_or(Ok(None), |history| calm.remaining(history))?;
+                    let remaining = history.as_ref().map_or(Ok(None), |history| self.remaining(&mut calm, history))?;
                     (self.draft_point(point, earlier, history.as_ref()).await?, remaining)
                 }
-                Target::Latest { .. } | Target::Range(_) => {
+                UndeleteTarget::Latest { .. } | UndeleteTarget::Range(_) => {
                     let history = reader.read(*target, is_current).await?;
-                    if let Target::Latest { until, .. } = target {
+                    if let UndeleteTarget::Latest { until, .. } = target {
                         *until = history.losses.range.last.revision.min(*until);
                     }
 
-                    let remaining = calm.remaining(&history)?;
+                    let remaining = self.remaining(&mut calm, &history)?;
                     let Some(drafted) = self.draft_deletions(*target, &history).await? else {
                         // While Kubernetes deletes, a deletion may yet appear.
                         let Some(remaining) = remaining else { return Err(self.no_deletion(*target, &history).await?) };
-                        calm.wait(remaining).await;
+                        self.wait(&mut calm, remaining).await;
                         continue;
                     };
                     (drafted, remaining)
@@ -86,15 +78,40 @@ impl Planning<'_> {
             // While Kubernetes deletes, a refusal may lapse. But no disk can wait for that.
             let (planned, notes) = drafted;
             match remaining {
-                Some(remaining) if !needs_rescue(&planned.review, self.protection) => calm.wait(remaining).await,
+                Some(remaining) if !planned.review.rescue.is_needed(self.protection) => {
+                    self.wait(&mut calm, remaining).await
+                }
                 _ => return self.proposal(planned, notes).await,
             }
         }
     }
 
-    fn reader(&self) -> Reader<'_> {
+    fn reader(&self) -> DeletionReader<'_> {
         let Self { args, timeline, subject, progress, .. } = *self;
-        Reader { args, timeline, subject, progress }
+        DeletionReader { timeline, subject, progress, is_live: !timeline.is_backup() && !args.allow_other_cluster }
+    }
+
+    /// How much longer nothing must happen. `None` if the command can go on.
+    fn remaining(&self, calm: &mut Calm<'_>, history: &DeletionHistory) -> anyhow::Result<Option<Duration>> {
+        let waits = !self.args.dry_run;
+        match calm.judge(history) {
+            Patience::Proceed => {}
+            Patience::Wait(remaining) if waits => return Ok(Some(remaining)),
+            Patience::TimedOut if waits => bail!("{}: run the command again when it has ceased", self.activity()),
+            _ => interject(&format!("warning: {}", self.activity())),
+        }
+        Ok(None)
+    }
+
+    async fn wait(&self, calm: &mut Calm<'_>, remaining: Duration) {
+        if !calm.has_waited {
+            interject(&format!("{}: waiting until that has ceased", self.activity()));
+        }
+        calm.wait(remaining).await;
+    }
+
+    fn activity(&self) -> String {
+        format!("Kubernetes may still be deleting objects of {}", subject::name(self.subject))
     }
 
     async fn state_at(&self, point: Point) -> anyhow::Result<(Past<'_>, State)> {
@@ -107,7 +124,7 @@ impl Planning<'_> {
         &self,
         point: Point,
         (past, earlier): (Past<'_>, State),
-        history: Option<&History>,
+        history: Option<&DeletionHistory>,
     ) -> anyhow::Result<Draft> {
         let mut planned = self.plan(None, history, earlier, &past).await?;
         self.args.check_source(self.timeline, &planned.plan, Some(point)).await?;
@@ -126,15 +143,19 @@ impl Planning<'_> {
     }
 
     /// `None` if a part of the subject has no deletion.
-    async fn draft_deletions(&self, target: Target, history: &History) -> anyhow::Result<Option<Draft>> {
-        let History { losses, found, .. } = history;
+    async fn draft_deletions(
+        &self,
+        target: UndeleteTarget,
+        history: &DeletionHistory,
+    ) -> anyhow::Result<Option<Draft>> {
+        let DeletionHistory { losses, found, .. } = history;
         let range = losses.range;
         let mut notes = vec![];
         if !history.is_current {
             let behind =
                 format!("{} ends at {}, and may lack a part of the deletion", self.timeline.name(), range.last);
             let remedy = "wait for the upload, correct the bucket, or give a point with --to";
-            ensure!(!self.reader().is_live(), "{behind}: {remedy}");
+            ensure!(!self.reader().is_live, "{behind}: {remedy}");
             notes.push(format!("warning: {behind}"));
         }
 
@@ -153,10 +174,10 @@ impl Planning<'_> {
         Ok(Some((planned, notes)))
     }
 
-    async fn no_deletion(&self, target: Target, history: &History) -> anyhow::Result<anyhow::Error> {
+    async fn no_deletion(&self, target: UndeleteTarget, history: &DeletionHistory) -> anyhow::Result<anyhow::Error> {
         let intact = &history.found.intact;
         let wanted = match target {
-            Target::Range(revisions) => format!("{} in the revisions {revisions}", subject::name(self.subject)),
+            UndeleteTarget::Range(revisions) => format!("{} in the revisions {revisions}", subject::name(self.subject)),
             _ => intact.iter().map(|scope| text(scope.bytes())).collect::<Vec<_>>().join(", "),
         };
 
@@ -184,7 +205,7 @@ impl Planning<'_> {
     async fn plan(
         &self,
         deletions: Option<(&[Deletion], &LostKeys)>,
-        history: Option<&History>,
+        history: Option<&DeletionHistory>,
         earlier: State,
         past: &Past<'_>,
     ) -> anyhow::Result<Planned> {
@@ -210,16 +231,18 @@ impl Planning<'_> {
 }
 
 fn optional<T>(read: netsy_backup::Result<T>, what: &str) -> Option<T> {
-    let warn = |error: &netsy_backup::Error| {
-        progress::clear();
-        logs::on_stderr(&format!("warning: {what} cannot be checked: {error:#}"));
-    };
-    read.inspect_err(warn).ok()
+    read.inspect_err(|error| interject(&format!("warning: {what} cannot be checked: {error:#}"))).ok()
 }
 
-fn announcement(target: Target, found: &Latest, subject: &Subject) -> Vec<String> {
+/// Prints a line while progress is shown.
+fn interject(line: &str) {
+    progress::clear();
+    logs::on_stderr(line);
+}
+
+fn announcement(target: UndeleteTarget, found: &Latest, subject: &Subject) -> Vec<String> {
     let Some(first) = found.deletions.iter().min_by_key(|deletion| deletion.before.revision) else { return vec![] };
-    let which = if matches!(target, Target::Range(_)) { "The deletion" } else { "The latest deletion" };
+    let which = if matches!(target, UndeleteTarget::Range(_)) { "The deletion" } else { "The latest deletion" };
     let ranges: BTreeSet<String> = found.deletions.iter().map(|deletion| deletion.revisions.to_string()).collect();
     let by = output::cause(&first.writer, None).map(|cause| format!(", {cause}")).unwrap_or_default();
 

@@ -1,15 +1,14 @@
 //! Reads the history of what is to be undeleted, and waits for the bucket to have it and for Kubernetes to cease.
 
-use crate::command::progress;
-use crate::command::source::subject;
-use crate::command::undo::UndoArgs;
-use crate::logs;
-use anyhow::ensure;
-use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
+use super::cluster::Cluster;
+use super::error::Result;
+use crate::deletions::loss::Losses;
+use crate::deletions::{Deletion, Latest, Revisions, Unrest};
+use crate::kubernetes::subject::Subject;
+use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_backup::{Point, Timeline, now};
 use netsy_runtime::progress::Progress;
-use netsy_undo::{Deletion, Latest, Losses, Revisions, Subject, Unrest};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +25,7 @@ const TERMINATING_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// What the operator wants to undo.
 #[derive(Clone, Copy)]
-pub enum Target {
+pub enum UndeleteTarget {
     /// The latest deletion that began at or before `until`, but is no older than the snapshot before `since`.
     Latest {
         since: Option<Point>,
@@ -36,14 +35,15 @@ pub enum Target {
     Point(Point),
 }
 
-pub struct Reader<'a> {
-    pub args: &'a UndoArgs,
+pub struct DeletionReader<'a> {
     pub timeline: &'a Timeline,
     pub subject: &'a Subject,
     pub progress: &'a Progress,
+    /// The source is the cluster's own bucket, which will receive its writes.
+    pub is_live: bool,
 }
 
-pub struct History {
+pub struct DeletionHistory {
     pub losses: Losses,
     /// The target's deletions. For a point, those are all of the subject's.
     pub found: Latest,
@@ -53,26 +53,21 @@ pub struct History {
     read_instant: Instant,
 }
 
-impl Reader<'_> {
-    /// Whether the source is the cluster's own bucket, which will receive its writes.
-    pub fn is_live(&self) -> bool {
-        !self.timeline.is_backup() && !self.args.allow_other_cluster
-    }
-
+impl DeletionReader<'_> {
     /// Returns whether the source has reached the cluster's present revision.
-    pub async fn await_upload(&self, target: Target) -> anyhow::Result<bool> {
+    pub async fn await_upload(&self, cluster: &impl Cluster, target: UndeleteTarget) -> Result<bool> {
         // The caller may have the right to read only the selected keys.
         let key = self.subject.named_scopes().first().map(|scope| scope.bytes().to_vec()).filter(|key| !key.is_empty());
         let request = RangeRequest { key: key.unwrap_or(vec![0]).into(), count_only: true, ..Default::default() };
-        let response: RangeResponse = self.args.connect().await?.call("/etcdserverpb.KV/Range", &request).await?;
-        let revision = Revision(response.header.unwrap_or_default().revision);
+        let revision = Revision(cluster.range(&request).await?.header.unwrap_or_default().revision);
 
         self.progress.begin("waiting for the upload");
-        let wait_max = if matches!(target, Target::Point(_)) { OPTIONAL_UPLOAD_WAIT_MAX } else { UPLOAD_WAIT_MAX };
+        let wait_max =
+            if matches!(target, UndeleteTarget::Point(_)) { OPTIONAL_UPLOAD_WAIT_MAX } else { UPLOAD_WAIT_MAX };
         let deadline = Instant::now() + wait_max;
         loop {
             let is_uploaded = self.timeline.ranges().await?.last().is_some_and(|range| range.last.revision >= revision);
-            if is_uploaded || !self.is_live() || Instant::now() >= deadline {
+            if is_uploaded || !self.is_live || Instant::now() >= deadline {
                 return Ok(is_uploaded);
             }
             sleep(UPLOAD_POLL).await;
@@ -80,29 +75,29 @@ impl Reader<'_> {
     }
 
     /// `is_current` is the result of [`await_upload`](Self::await_upload).
-    pub async fn read(&self, target: Target, is_current: bool) -> netsy_backup::Result<History> {
+    pub async fn read(&self, target: UndeleteTarget, is_current: bool) -> netsy_backup::Result<DeletionHistory> {
         let Self { timeline, subject, .. } = *self;
         let read_at = now();
         let read_instant = Instant::now();
 
         let losses = match target {
-            Target::Latest { since, until } => {
+            UndeleteTarget::Latest { since, until } => {
                 Losses::read_back(timeline, subject, since, |losses| self.has_latest(losses, until, read_at)).await?
             }
-            Target::Range(revisions) => {
+            UndeleteTarget::Range(revisions) => {
                 let before = Point::Revision(Revision(revisions.first.0 - 1));
                 Losses::read(timeline, subject, Some(before)).await?
             }
-            Target::Point(point) => Losses::read(timeline, subject, Some(point)).await?,
+            UndeleteTarget::Point(point) => Losses::read(timeline, subject, Some(point)).await?,
         };
 
         let only = |deletions: Vec<Deletion>| Latest { deletions, earlier: None, intact: vec![] };
         let found = match target {
-            Target::Latest { until, .. } => losses.latest(subject, until),
-            Target::Range(revisions) => only(losses.deletions_in(subject, revisions)),
-            Target::Point(_) => only(losses.deletions(subject)),
+            UndeleteTarget::Latest { until, .. } => losses.latest(subject, until),
+            UndeleteTarget::Range(revisions) => only(losses.deletions_in(subject, revisions)),
+            UndeleteTarget::Point(_) => only(losses.deletions(subject)),
         };
-        Ok(History { losses, found, is_current, read_at, read_instant })
+        Ok(DeletionHistory { losses, found, is_current, read_at, read_instant })
     }
 
     /// Whether older history can change nothing about the latest deletion.
@@ -121,61 +116,58 @@ fn age(unrest: Unrest, at: UnixMillis) -> Duration {
     Duration::from_millis(at.0.saturating_sub(unrest.at.time.0).max(0).unsigned_abs())
 }
 
+/// Whether an undelete should wait for Kubernetes.
+pub enum Patience {
+    Proceed,
+    /// Nothing more must happen for this long.
+    Wait(Duration),
+    /// The deletes may be those of normal operation, which never cease.
+    GiveUp,
+    TimedOut,
+}
+
 /// Waits, over several reads of the history, until Kubernetes has ceased deleting.
 pub struct Calm<'a> {
-    reader: &'a Reader<'a>,
+    reader: &'a DeletionReader<'a>,
     started: Instant,
-    /// The last change of the deletion, and when this command first saw it.
+    /// The last change of the deletion, and when it was first seen.
     seen: Option<(Revision, Instant)>,
-    has_waited: bool,
+    pub has_waited: bool,
 }
 
 impl<'a> Calm<'a> {
-    pub fn new(reader: &'a Reader<'a>) -> Self {
+    pub fn new(reader: &'a DeletionReader<'a>) -> Self {
         Self { reader, started: Instant::now(), seen: None, has_waited: false }
     }
 
-    /// How much longer nothing must happen. `None` if the command can go on.
-    pub fn remaining(&mut self, history: &History) -> anyhow::Result<Option<Duration>> {
+    /// Judges the latest read of the history.
+    pub fn judge(&mut self, history: &DeletionHistory) -> Patience {
         let Some(unrest) = history.losses.unrest(self.reader.subject, &history.found.deletions) else {
-            return Ok(None);
+            return Patience::Proceed;
         };
 
-        // The Primary's clock may be ahead, so the time since this command first saw the change counts too.
+        // The Primary's clock may be ahead, so the time since the change was first seen counts too.
         let seen = self.seen.filter(|(revision, _)| *revision == unrest.at.revision);
         let first_seen = seen.map_or(history.read_instant, |(_, instant)| instant);
         self.seen = Some((unrest.at.revision, first_seen));
 
         let quiet_for = age(unrest, history.read_at).max(history.read_instant - first_seen);
         let remaining = unrest.quiet.saturating_sub(quiet_for);
-        if remaining.is_zero() || !history.is_current || !self.reader.is_live() {
-            return Ok(None);
+        if remaining.is_zero() || !history.is_current || !self.reader.is_live {
+            return Patience::Proceed;
         }
 
-        let has_given_up = unrest.may_never_cease && self.started.elapsed() > WAIT_MAX;
-        if self.reader.args.dry_run || has_given_up {
-            progress::clear();
-            logs::on_stderr(&format!("warning: {}", self.activity()));
-            return Ok(None);
+        match self.started.elapsed() {
+            waited if unrest.may_never_cease && waited > WAIT_MAX => Patience::GiveUp,
+            waited if waited >= TERMINATING_WAIT_MAX => Patience::TimedOut,
+            _ => Patience::Wait(remaining),
         }
-
-        let is_in_time = self.started.elapsed() < TERMINATING_WAIT_MAX;
-        ensure!(is_in_time, "{}: run the command again when it has ceased", self.activity());
-        Ok(Some(remaining))
     }
 
     /// Returns when the history should be read again.
     pub async fn wait(&mut self, remaining: Duration) {
-        if !std::mem::replace(&mut self.has_waited, true) {
-            progress::clear();
-            logs::on_stderr(&format!("{}: waiting until that has ceased", self.activity()));
-        }
-
+        self.has_waited = true;
         self.reader.progress.begin("waiting for the deletion to cease");
         sleep(remaining.min(UNREST_POLL)).await;
-    }
-
-    fn activity(&self) -> String {
-        format!("Kubernetes may still be deleting objects of {}", subject::name(self.reader.subject))
     }
 }

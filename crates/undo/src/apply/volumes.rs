@@ -1,20 +1,20 @@
 //! Keeps Kubernetes from destroying disks while an undelete waits for a deletion to cease.
 
-use super::plan::Proposal;
-use crate::command::node_connection::Connected;
-use crate::command::output::{count, escaped, text};
-use crate::command::undo::keys::write;
-use crate::command::undo::read::current;
-use crate::command::undo::write::Written;
-use crate::logs;
-use anyhow::{Context, bail, ensure};
+use super::Prepared;
+use super::cluster::Cluster;
+use super::error::{ApplyError, Result};
+use super::keys::write;
+use super::write::Written;
+use crate::kubernetes::Layout;
+use crate::kubernetes::edit::with_reclaim_policy;
+use crate::kubernetes::volume::{RETAIN, Volume};
+use crate::plan::Step;
+use crate::plan::review::Rescue;
 use futures::{StreamExt, stream};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
-use netsy_undo::{Layout, RETAIN, Rescue, Step, Volume, with_reclaim_policy};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -25,41 +25,41 @@ const ATTEMPTS_MAX: usize = 8;
 const BINDING_WAIT_MAX: Duration = Duration::from_secs(40);
 const BINDING_POLL: Duration = Duration::from_millis(500);
 
-/// What the command has written before its plan.
+/// What an undelete has written before its plan.
 #[derive(Default)]
 pub struct Protection {
     /// The volumes that were set to `Retain` and still have that policy, each with its earlier policy.
-    retained: BTreeMap<Box<[u8]>, String>,
+    pub retained: BTreeMap<Box<[u8]>, String>,
     /// The volumes that were released already when they were set to `Retain`.
     pub released: BTreeSet<Box<[u8]>>,
-    revived_count: usize,
+    pub revived_count: usize,
     pub revived_namespaces: BTreeSet<Box<[u8]>>,
 }
 
-impl Protection {
-    /// Whether a plan has found a volume in danger that has not been set to `Retain` before.
-    pub fn lacks_any_of(&self, rescue: &Rescue) -> bool {
-        rescue.volumes.keys().any(|key| !self.retained.contains_key(key))
+impl Rescue {
+    /// Whether something must be written before the plan, given what has been written already.
+    pub fn is_needed(&self, protection: Option<&Protection>) -> bool {
+        match protection {
+            Some(protection) => self.volumes.keys().any(|key| !protection.retained.contains_key(key)),
+            None => !self.is_empty(),
+        }
     }
+}
 
+impl Protection {
     /// Sets the endangered volumes to `Retain`, and then takes the marks of the `confirmed` keys back. An object that is
-    /// gone already is left to the next plan. One failure does not keep the other writes from being tried.
+    /// gone already is left to the next plan. Each failure goes to `report`, and the other writes are still tried.
     pub async fn write(
         &mut self,
-        node: &Connected,
-        proposal: &Proposal,
+        cluster: &impl Cluster,
+        prepared: &Prepared,
+        rescue: &Rescue,
         confirmed: &BTreeSet<Box<[u8]>>,
         layout: &Layout,
-    ) -> anyhow::Result<()> {
-        let Proposal { prepared, review, .. } = proposal;
-        let mut failures = 0;
-        let mut report = |error: anyhow::Error| {
-            logs::on_stderr(&format!("not protected: {error:#}"));
-            failures += 1;
-        };
-
-        let volumes = &review.rescue.volumes;
-        let retains = stream::iter(volumes.keys()).map(|key| retain(node, key)).buffered(WRITES_PARALLEL);
+        mut report: impl FnMut(ApplyError),
+    ) {
+        let volumes = &rescue.volumes;
+        let retains = stream::iter(volumes.keys()).map(|key| retain(cluster, key)).buffered(WRITES_PARALLEL);
         for ((key, policy), result) in volumes.iter().zip(retains.collect::<Vec<_>>().await) {
             match result {
                 Ok(Some(replaced)) => {
@@ -73,9 +73,10 @@ impl Protection {
             }
         }
 
-        let mut indexes = review.rescue.revivals.clone();
+        let mut indexes = rescue.revivals.clone();
         indexes.retain(|index| confirmed.contains(&prepared.plan.steps[*index].key));
-        let revivals = stream::iter(&indexes).map(|index| revive(node, *index, proposal)).buffered(WRITES_PARALLEL);
+        let revivals =
+            stream::iter(&indexes).map(|index| revive(cluster, prepared, rescue, *index)).buffered(WRITES_PARALLEL);
         for result in revivals.collect::<Vec<_>>().await {
             match result {
                 Ok(Some(replaced)) => {
@@ -88,15 +89,11 @@ impl Protection {
                 Err(error) => report(error),
             }
         }
-
-        let remedy = "set each volume's reclaim policy to Retain with kubectl now, and remove the cause above";
-        ensure!(failures == 0, "{} could not be protected: {remedy}", count(failures, "object"));
-        Ok(())
     }
 
     /// Gives each of these volumes its earlier policy once it is bound. Under that policy, a released volume would be
     /// destroyed. Returns the number of restored policies.
-    pub async fn restore_policies(&mut self, node: &Connected, mut volumes: Vec<&[u8]>) -> anyhow::Result<usize> {
+    pub async fn restore_policies(&mut self, cluster: &impl Cluster, mut volumes: Vec<&[u8]>) -> Result<usize> {
         let retained_before = self.retained.len();
         let deadline = Instant::now() + BINDING_WAIT_MAX;
         loop {
@@ -106,7 +103,7 @@ impl Protection {
                     let is_bound = Volume::of(&current.value).is_some_and(|volume| volume.is_bound());
                     is_bound.then(|| with_policy(&current.value, policy)).transpose()
                 };
-                if update(node, key, restore).await?.is_some() {
+                if update(cluster, key, restore).await?.is_some() {
                     self.retained.remove(*key);
                 }
             }
@@ -118,66 +115,52 @@ impl Protection {
             sleep(BINDING_POLL).await;
         }
     }
-
-    pub fn warn_of_retained(&self) {
-        for (key, policy) in &self.retained {
-            logs::on_stderr(&format!(
-                "warning: {} keeps the reclaim policy {RETAIN}: set it back to {} once the volume is bound to its claim",
-                text(key),
-                escaped(policy.as_bytes())
-            ));
-        }
-    }
 }
 
-impl fmt::Display for Protection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let volumes = count(self.retained.len(), "volume");
-        let objects = count(self.revived_count, "terminating object");
-        write!(f, "Set {volumes} to {RETAIN}, and revived {objects}. Planning the rest again.")
-    }
-}
-
-async fn retain(node: &Connected, key: &[u8]) -> anyhow::Result<Option<KeyValue>> {
-    update(node, key, |volume| with_policy(&volume.value, RETAIN).map(Some)).await
+async fn retain(cluster: &impl Cluster, key: &[u8]) -> Result<Option<KeyValue>> {
+    update(cluster, key, |volume| with_policy(&volume.value, RETAIN).map(Some)).await
 }
 
 /// Writes a step's value over the same object, whatever its controller has changed since the plan was made.
-async fn revive(node: &Connected, index: usize, proposal: &Proposal) -> anyhow::Result<Option<KeyValue>> {
-    let step = &proposal.prepared.plan.steps[index];
-    let Some((wanted, put)) = step.wanted.zip(proposal.prepared.put(index)?) else { return Ok(None) };
-    let is_retained = proposal.review.rescue.volumes.contains_key(&step.key);
+async fn revive(
+    cluster: &impl Cluster,
+    prepared: &Prepared,
+    rescue: &Rescue,
+    index: usize,
+) -> Result<Option<KeyValue>> {
+    let step = &prepared.plan.steps[index];
+    let Some((wanted, put)) = step.wanted.zip(prepared.put(index)?) else { return Ok(None) };
+    let is_retained = rescue.volumes.contains_key(&step.key);
     let value = if is_retained { with_policy(&put.value, RETAIN)? } else { put.value.to_vec() };
 
     let is_same_object = |current: &KeyValue| current.create_revision == wanted.create_revision.0;
-    update(node, &step.key, |current| Ok(is_same_object(current).then(|| value.clone()))).await
+    update(cluster, &step.key, |current| Ok(is_same_object(current).then(|| value.clone()))).await
 }
 
-fn with_policy(volume: &[u8], policy: &str) -> anyhow::Result<Vec<u8>> {
-    with_reclaim_policy(volume, policy)
-        .with_context(|| format!("netsy cannot edit its encoding: set its reclaim policy to {policy} with kubectl"))
+fn with_policy(volume: &[u8], policy: &str) -> Result<Vec<u8>> {
+    with_reclaim_policy(volume, policy).ok_or_else(|| ApplyError::UneditableVolume { policy: policy.to_owned() })
 }
 
 /// Replaces a key's value with the result of `edit`, and returns what it has replaced. `None` if the key is absent, or if
 /// that result is `None`.
 async fn update(
-    node: &Connected,
+    cluster: &impl Cluster,
     key: &[u8],
-    edit: impl Fn(&KeyValue) -> anyhow::Result<Option<Vec<u8>>>,
-) -> anyhow::Result<Option<KeyValue>> {
-    let name = text(key);
+    edit: impl Fn(&KeyValue) -> Result<Option<Vec<u8>>>,
+) -> Result<Option<KeyValue>> {
+    let edit_failed = |error| ApplyError::Edit { key: key.into(), source: Box::new(error) };
     for _ in 0..ATTEMPTS_MAX {
-        let Some(current) = current(node, key).await? else { return Ok(None) };
-        let Some(value) = edit(&current).with_context(|| name.clone())? else { return Ok(None) };
+        let Some(current) = cluster.current(key).await? else { return Ok(None) };
+        let Some(value) = edit(&current).map_err(edit_failed)? else { return Ok(None) };
 
         let guard = Step { key: key.into(), mod_revision: Revision(current.mod_revision), wanted: None };
         let put =
             PutRequest { key: current.key.clone(), value: value.into(), lease: current.lease, ..Default::default() };
-        match write(node, &guard, Some(put)).await? {
+        match write(cluster, &guard, Some(put)).await? {
             Written::At(_) => return Ok(Some(current)),
             Written::Changed => {}
-            Written::Failed(reason) => bail!("{name} cannot be written: {reason}"),
+            Written::Failed(reason) => return Err(ApplyError::Unwritable { key: key.into(), reason }),
         }
     }
-    bail!("{name} keeps changing: stop whatever writes it, and run the command again")
+    Err(ApplyError::KeepsChanging { key: key.into() })
 }
