@@ -1,5 +1,6 @@
 //! Finds deletions and plans their undoing in histories that the tests write, with the end of each as the cluster.
 
+mod apply;
 mod deletions;
 mod generated;
 mod reverts;
