@@ -16,7 +16,7 @@ pub async fn history(
     key: &[u8],
     mut visit: impl FnMut(&Row) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
-    let on_change = |changed: &[u8], row: &Row, _: Cause<'_>| if changed == key { visit(row) } else { Ok(()) };
+    let on_change = |changed: &[u8], row: &Row, _: ChangeCause<'_>| if changed == key { visit(row) } else { Ok(()) };
     scan_changes(timeline, None, on_change).await
 }
 
@@ -25,12 +25,12 @@ pub async fn history(
 pub async fn scan_changes(
     timeline: &Timeline,
     since: Option<Point>,
-    mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,
+    mut visit: impl FnMut(&[u8], &Row, ChangeCause<'_>) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
     timeline.progress.begin("reading history");
 
     let mut visited = Position(0);
-    let mut causes = Causes::default();
+    let mut causes = ChangeCauses::default();
     let consume = async |batch: Batch| -> Result<()> {
         let rows = causes.rows_of(batch);
         causes.each_change(&rows, |key, row, cause| {
@@ -53,13 +53,13 @@ pub async fn scan_changes(
 
 /// Why a key changed.
 #[derive(Clone, Copy)]
-pub struct Cause<'a> {
+pub struct ChangeCause<'a> {
     pub writer: &'a Writer,
     /// The lease that the change's entry revoked.
     revoked: Option<LeaseId>,
 }
 
-impl Cause<'_> {
+impl ChangeCause<'_> {
     /// The lease whose end caused a delete. `attached` is the key's lease before, if that is known.
     pub fn ended_lease(self, attached: Option<LeaseId>) -> Option<LeaseId> {
         match self.writer {
@@ -71,13 +71,13 @@ impl Cause<'_> {
 
 /// Finds the cause of each key change in a scan. A writer's record holds until the next one.
 #[derive(Default)]
-pub struct Causes {
+pub struct ChangeCauses {
     writer: Writer,
     /// Below its compaction, a snapshot has kept keys without the records of their writers.
     writers_from: Revision,
 }
 
-impl Causes {
+impl ChangeCauses {
     /// Takes each batch of the scan, and returns its rows for [`each_change`](Self::each_change).
     pub fn rows_of(&mut self, batch: Batch) -> Vec<Row> {
         if let Batch::Begin(snapshot) = &batch {
@@ -91,7 +91,7 @@ impl Causes {
     pub fn each_change(
         &mut self,
         rows: &[Row],
-        mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,
+        mut visit: impl FnMut(&[u8], &Row, ChangeCause<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
         for row in rows {
@@ -107,7 +107,7 @@ impl Causes {
                 }
             } else if let Mutation::Put { key, .. } | Mutation::Delete { key } = &row.mutation {
                 let writer = if row.revision >= self.writers_from { &self.writer } else { &unknown };
-                visit(&key[..], row, Cause { writer, revoked: revoked.get(&row.index).copied() })?;
+                visit(&key[..], row, ChangeCause { writer, revoked: revoked.get(&row.index).copied() })?;
             }
         }
         Ok(())
@@ -132,7 +132,7 @@ mod tests {
         Row { position, index, term, time, revision: Revision(revision), sub: 0, mutation }
     }
 
-    fn writers(causes: &mut Causes, batch: Batch) -> Vec<Writer> {
+    fn writers(causes: &mut ChangeCauses, batch: Batch) -> Vec<Writer> {
         let rows = causes.rows_of(batch);
         let mut found = vec![];
         let visited = causes.each_change(&rows, |_, _, cause| {
@@ -147,7 +147,7 @@ mod tests {
     fn a_writer_holds_across_batches_but_not_across_a_gap_or_below_a_compaction() {
         let alice = Writer::User("alice".into());
         let bob = Writer::User("bob".into());
-        let mut causes = Causes { writers_from: Revision(6), ..Causes::default() };
+        let mut causes = ChangeCauses { writers_from: Revision(6), ..ChangeCauses::default() };
         // The record of revision 3's writer is gone.
         let snapshot = vec![row(2, Some(&alice)), row(3, None), row(5, Some(&bob)), row(6, None)];
         assert_eq!(writers(&mut causes, Batch::Rows(snapshot)), [Writer::Unknown, bob.clone()]);

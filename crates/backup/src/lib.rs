@@ -2,7 +2,7 @@
 //!
 //! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`], [`backup`] and [`follow`]
 //! build on it.
-//! [`Target::restore`] fills an empty bucket from any [`Source`].
+//! [`Target::restore`] fills an empty bucket from any [`RestoreSource`].
 //!
 //! Each module imports only those in its row or above it in this table.
 //!
@@ -45,7 +45,7 @@ pub use history::history;
 pub use point::{Moment, Point, Range, now, utc};
 pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
 pub use retention::Retention;
-pub use source::{DataDirectory, LegacyBucket, Source};
+pub use source::{DataDirectory, LegacyBucket, RestoreSource};
 pub use state::{State, Version};
 pub use timeline::{Search, Timeline};
 pub use verify::{Verified, verify};

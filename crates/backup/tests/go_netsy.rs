@@ -1,7 +1,7 @@
 //! Restores from a bucket of Go Netsy 1.x.
 
 use netsy_api::legacy::{FileFooter, FileHeader, Record};
-use netsy_backup::{ClusterSettings, Point, RestoreOptions, Restored, Source, State, Target, Timeline};
+use netsy_backup::{ClusterSettings, Point, RestoreOptions, RestoreSource, Restored, State, Target, Timeline};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::legacy_stream::LegacyReader;
 use netsy_objects::BucketConfig;
@@ -50,7 +50,7 @@ async fn restore(objects: &[(&str, &[u8])]) -> netsy_backup::Result<(Restored, S
     )
     .await?;
     let restored = target
-        .restore(&Source::in_bucket(KeyedBucket::without_keys(old), &progress).await?, options, &progress)
+        .restore(&RestoreSource::in_bucket(KeyedBucket::without_keys(old), &progress).await?, options, &progress)
         .await?;
     Ok((restored, Timeline::open(KeyedBucket::without_keys(new), &progress).await?.state(Point::Latest, b"").await?))
 }

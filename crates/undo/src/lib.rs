@@ -2,7 +2,7 @@
 //! Everything here returns data: the caller prints it.
 //!
 //! [`plan_undelete`] and [`plan_revert`] only read the cluster, as a [`CurrentState`]. The caller checks that the source
-//! holds that cluster's past. [`Prepared::write`] then sends the [`Step`]s of the [`Plan`] to a [`Cluster`].
+//! holds that cluster's past. [`Prepared::write`] then sends the [`Step`]s of the [`UndoPlan`] to a [`Cluster`].
 //!
 //! - A *container* is a Kubernetes namespace or a *definition* (CustomResourceDefinition). Deleting a container deletes
 //!   its objects.
@@ -60,4 +60,4 @@ pub use plan::revert::plan_revert;
 pub use plan::review::{Remainder, Rescue, Review};
 pub use plan::source::{IdentityMatch, OtherHistory, shares_database};
 pub use plan::undelete::{Undelete, plan_undelete};
-pub use plan::{Action, Plan, Skip, Step};
+pub use plan::{Action, Skip, Step, UndoPlan};

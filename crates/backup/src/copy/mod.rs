@@ -17,7 +17,7 @@ pub use repair::Verification;
 use crate::error::{Error, Result};
 use crate::point::{Moment, now};
 use crate::retention::Retention;
-use crate::timeline::{Base, Catalog, Plan, Timeline, start_of};
+use crate::timeline::{Base, Catalog, ReadPlan, Timeline, start_of};
 use copier::Copier;
 use head::{Head, hex};
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
@@ -181,7 +181,7 @@ impl Run<'_, '_> {
         &mut self,
         catalog: &Catalog,
         previous: Option<&BackupState>,
-    ) -> Result<(BackupState, Plan)> {
+    ) -> Result<(BackupState, ReadPlan)> {
         let source = self.copier.source;
         let mut plans = catalog.bases.iter().map(|base: &Base| (base, catalog.plan(start_of(base).seq)));
         let has_plaintext = !source.left_out.lock().is_empty();

@@ -9,7 +9,7 @@ mod rows;
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, now};
 use crate::scan::{Batch, scan};
-use crate::source::Source;
+use crate::source::RestoreSource;
 use crate::state::State;
 use futures::stream;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term};
@@ -113,7 +113,7 @@ impl Target {
     }
 
     /// Names the new cluster as the `source` names its own, if it does.
-    pub fn named_after(mut self, source: &Source) -> Self {
+    pub fn named_after(mut self, source: &RestoreSource) -> Self {
         if let Some(name) = source.cluster_id() {
             self.settings.cluster_id = name.to_owned();
         }
@@ -145,13 +145,18 @@ impl Target {
 
     /// Reads the source twice: its keys, then the rows to keep. After a failure, nodes refuse the prefix and another
     /// restore accepts it.
-    pub async fn restore(mut self, source: &Source, options: RestoreOptions, progress: &Progress) -> Result<Restored> {
+    pub async fn restore(
+        mut self,
+        source: &RestoreSource,
+        options: RestoreOptions,
+        progress: &Progress,
+    ) -> Result<Restored> {
         let read_keys = async |progress: &Progress| {
             State::read(progress, b"", async |output| source.scan(options.point, output).await).await
         };
         // A damaged file must leave the prefix untouched.
         let state = match source {
-            Source::Etcd(file) if file.is_unchecked => {
+            RestoreSource::Etcd(file) if file.is_unchecked => {
                 let unreported = Progress::default();
                 let (checked, state) = tokio::join!(file.check_hash(progress), read_keys(&unreported));
                 checked?;
@@ -170,7 +175,7 @@ impl Target {
             None => read_keys(progress).await?,
         };
         let auth_from = match source {
-            Source::Bucket(timeline) if options.point != Point::Latest && !self.allows_no_auth => {
+            RestoreSource::Bucket(timeline) if options.point != Point::Latest && !self.allows_no_auth => {
                 auth::adopt_later(&mut state, timeline).await?
             }
             _ => None,
@@ -228,7 +233,7 @@ impl Target {
 
     async fn write_snapshot(
         &self,
-        source: &Source,
+        source: &RestoreSource,
         writer: &PrimaryId,
         rewriter: &mut Rewriter<'_>,
         progress: &Progress,

@@ -19,7 +19,7 @@ use netsy_etcd_files::EtcdFile;
 use netsy_runtime::progress::Progress;
 
 /// An opened source.
-pub enum Source {
+pub enum RestoreSource {
     /// A netsy bucket or backup.
     Bucket(Box<Timeline>),
     /// An etcd snapshot.
@@ -30,7 +30,7 @@ pub enum Source {
     Legacy(LegacyBucket),
 }
 
-impl Source {
+impl RestoreSource {
     /// A bucket of either netsy or Go Netsy.
     pub async fn in_bucket(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         Self::of(Timeline::open(bucket.clone(), progress).await, bucket).await

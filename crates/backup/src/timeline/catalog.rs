@@ -45,14 +45,14 @@ pub(crate) struct Catalog {
 }
 
 /// The objects that follow a chunk.
-pub(crate) struct Plan {
+pub(crate) struct ReadPlan {
     pub(crate) objects: Vec<Source>,
     pub(crate) last: ChunkSeq,
     /// Why they stop before the end of the log.
     pub(crate) gap: Option<ReadError>,
 }
 
-impl Plan {
+impl ReadPlan {
     pub(crate) fn bytes(&self) -> u64 {
         self.objects.iter().map(Source::bytes).sum()
     }
@@ -68,7 +68,7 @@ impl Catalog {
         objects
     }
 
-    pub(crate) fn plan(&self, after: ChunkSeq) -> Plan {
+    pub(crate) fn plan(&self, after: ChunkSeq) -> ReadPlan {
         let (objects, gap) = match self.listing.plan(after, &self.damaged) {
             Ok(objects) => (objects, None),
             Err(gap) => {
@@ -81,7 +81,7 @@ impl Catalog {
         };
         let last = objects.last().map_or(after, last_chunk);
         let gap = gap.or((last < self.end).then(|| ReadError::Gap { first: last.next(), last: self.end }));
-        Plan { objects, last, gap }
+        ReadPlan { objects, last, gap }
     }
 }
 

@@ -11,7 +11,7 @@ mod interval;
 mod replay;
 mod windows;
 
-pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};
+pub(crate) use catalog::{Base, Catalog, ReadPlan, last_chunk, start_of};
 pub use interval::Search;
 pub(crate) use replay::Replayed;
 

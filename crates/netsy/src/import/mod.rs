@@ -20,7 +20,7 @@ use error::Result;
 use futures::future::BoxFuture;
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
-use netsy_backup::{ClusterSettings, Point, RestoreOptions, Restored, Source, Target};
+use netsy_backup::{ClusterSettings, Point, RestoreOptions, RestoreSource, Restored, Target};
 use netsy_bucket::control::import::{EtcdMember, ImportRecord, ImportReport};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents};
 use netsy_bucket::control::replication::Replication;
@@ -320,7 +320,7 @@ impl Import<'_> {
         let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum, copies_min };
         let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };
-        let source = Source::Etcd(directory.database.clone());
+        let source = RestoreSource::Etcd(directory.database.clone());
         let restored = target.restore(&source, options, progress).await?;
         for member in &reports.comparison().outvoted {
             let member = comparison::name(*member, &directory.voters);

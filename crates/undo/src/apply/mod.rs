@@ -12,7 +12,7 @@ pub(crate) mod write;
 
 use crate::kubernetes::edit::{with_reclaim_policy, without_owners};
 use crate::kubernetes::volume::RETAIN;
-use crate::plan::Plan;
+use crate::plan::UndoPlan;
 use crate::plan::commits::Commits;
 use error::{ApplyError, Result};
 use netsy_api::etcdserverpb::PutRequest;
@@ -20,7 +20,7 @@ use netsy_backup::Values;
 
 /// A plan that is ready to be written.
 pub struct Prepared {
-    pub plan: Plan,
+    pub plan: UndoPlan,
     pub values: Values,
     pub commits: Commits,
     /// The cluster writes each commit at once. Otherwise it gets one key at a time.

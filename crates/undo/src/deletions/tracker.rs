@@ -9,7 +9,7 @@ use crate::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, PODS, SLICES, VOLUMES};
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
-use netsy_backup::history::{Cause, Causes};
+use netsy_backup::history::{ChangeCause, ChangeCauses};
 use netsy_backup::scan::Batch;
 use netsy_backup::{Moment, Range};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -56,7 +56,7 @@ struct Pending {
 
 pub(crate) struct Tracker<'a> {
     subject: &'a Subject,
-    causes: Causes,
+    causes: ChangeCauses,
     /// The revision of the snapshot with which the scan began.
     base: Revision,
     lives: BTreeMap<KeyHash, Life>,
@@ -82,7 +82,7 @@ impl<'a> Tracker<'a> {
     pub(crate) fn new(subject: &'a Subject) -> Self {
         Self {
             subject,
-            causes: Causes::default(),
+            causes: ChangeCauses::default(),
             base: Revision(0),
             lives: BTreeMap::new(),
             marked: BTreeMap::new(),
@@ -116,7 +116,7 @@ impl<'a> Tracker<'a> {
     }
 
     /// Takes the puts and deletes in log order.
-    pub(crate) fn add_change(&mut self, key: &[u8], row: &Row, cause: Cause<'_>) {
+    pub(crate) fn add_change(&mut self, key: &[u8], row: &Row, cause: ChangeCause<'_>) {
         let at = Moment { revision: row.revision, time: row.time };
         if self.pending.first().is_some_and(|pending| pending.loss.last.revision < at.revision) {
             self.settle();
@@ -221,7 +221,7 @@ impl<'a> Tracker<'a> {
         }
     }
 
-    fn delete(&mut self, key: &[u8], at: Moment, cause: Cause<'_>) {
+    fn delete(&mut self, key: &[u8], at: Moment, cause: ChangeCause<'_>) {
         let hash = KeyHash::of(key);
         let Some(life) = self.lives.remove(&hash) else { return self.delete_untracked(key, at, cause) };
 
@@ -241,7 +241,7 @@ impl<'a> Tracker<'a> {
     }
 
     /// Without the deleted value, the loss can only be mentioned beside those of the subject.
-    fn delete_untracked(&mut self, key: &[u8], at: Moment, cause: Cause<'_>) {
+    fn delete_untracked(&mut self, key: &[u8], at: Moment, cause: ChangeCause<'_>) {
         if self.needs_past_of(key) {
             return;
         }

@@ -4,7 +4,7 @@ use crate::kubernetes::subject::Subject;
 use netsy_api::ids::LeaseId;
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
-use netsy_backup::history::{Cause, scan_changes};
+use netsy_backup::history::{ChangeCause, scan_changes};
 use netsy_backup::temporary::check_growth;
 use netsy_backup::{Point, Range, Result, Timeline};
 use std::collections::HashMap;
@@ -35,7 +35,7 @@ pub async fn changes(
     let file = if fits_in_memory { None } else { Some(tempfile::tempfile().map_err(name_directory)?) };
     let mut latest = Latest { file, only_value: vec![], end: 0, slots: HashMap::new() };
 
-    let on_change = |key: &[u8], row: &Row, cause: Cause<'_>| -> io::Result<()> {
+    let on_change = |key: &[u8], row: &Row, cause: ChangeCause<'_>| -> io::Result<()> {
         if !subject.contains(key) {
             return Ok(());
         }
@@ -76,7 +76,7 @@ struct Slot {
 
 impl Latest {
     /// Describes a change that has not been applied yet, so that the key's slot still has its previous value and lease.
-    fn describe<'a>(&self, key: &'a [u8], row: &'a Row, cause: Cause<'a>) -> io::Result<KeyChange<'a>> {
+    fn describe<'a>(&self, key: &'a [u8], row: &'a Row, cause: ChangeCause<'a>) -> io::Result<KeyChange<'a>> {
         let slot = self.slots.get(key).copied();
         let is_delete = matches!(row.mutation, Mutation::Delete { .. });
         let ended_lease = if is_delete { cause.ended_lease(slot.map(|slot| slot.lease)) } else { None };

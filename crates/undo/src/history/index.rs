@@ -9,7 +9,7 @@ use crate::kubernetes::subject::Subject;
 use netsy_api::ids::{LeaseId, Position, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
-use netsy_backup::history::{Cause, Causes};
+use netsy_backup::history::{ChangeCause, ChangeCauses};
 use netsy_backup::scan::Batch;
 use netsy_backup::temporary::{TemporaryFile, in_temporary};
 use netsy_backup::{Error, Moment, Point, Range, Result, Timeline};
@@ -284,7 +284,7 @@ struct Head {
 
 pub(crate) struct Builder<'a> {
     subject: &'a Subject,
-    causes: Causes,
+    causes: ChangeCauses,
     tracker: Tracker<'a>,
     heads: BTreeMap<Box<[u8]>, Head>,
     leases: BTreeSet<LeaseId>,
@@ -300,7 +300,7 @@ impl<'a> Builder<'a> {
     pub(crate) fn new(subject: &'a Subject) -> io::Result<Self> {
         Ok(Self {
             subject,
-            causes: Causes::default(),
+            causes: ChangeCauses::default(),
             tracker: Tracker::new(subject),
             heads: BTreeMap::new(),
             leases: BTreeSet::new(),
@@ -357,7 +357,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Appends the record of a put or a delete, linked to the key's previous record. A new key gets the next key ID.
-    fn add_change(&mut self, key: &[u8], row: &Row, cause: Cause<'_>) -> io::Result<()> {
+    fn add_change(&mut self, key: &[u8], row: &Row, cause: ChangeCause<'_>) -> io::Result<()> {
         self.tracker.add_change(key, row, cause);
         let writer_offset = self.add_writer(cause.writer)?;
         let old: Option<Head> = self.heads.get(key).copied();

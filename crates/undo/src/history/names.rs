@@ -2,7 +2,7 @@
 
 use crate::kubernetes::{CRDS, Layout, NAMESPACES, SERVICES, schema};
 use netsy_api::log::Row;
-use netsy_backup::history::{Cause, scan_changes};
+use netsy_backup::history::{ChangeCause, scan_changes};
 use netsy_backup::{Result, Timeline};
 use std::io;
 
@@ -118,7 +118,7 @@ impl Layout {
         let mut has_literal = false;
         let mut has_cluster_scoped = false;
         let mut has_in_default = false;
-        let visit = |key: &[u8], _: &Row, _: Cause<'_>| -> io::Result<()> {
+        let visit = |key: &[u8], _: &Row, _: ChangeCause<'_>| -> io::Result<()> {
             has_literal |= key == word;
             has_cluster_scoped |= key == cluster_scoped;
             has_in_default |= key == in_default;

@@ -1,6 +1,6 @@
 //! What the losses after a plan's point add to its [`Review`].
 
-use super::Plan;
+use super::UndoPlan;
 use super::review::{Remainder, Review};
 use crate::deletions::Deletion;
 use crate::deletions::facts::{Facts, Uid};
@@ -19,7 +19,7 @@ use std::io;
 pub(crate) async fn review_point(
     losses: &Losses,
     subject: &Subject,
-    plan: &Plan,
+    plan: &UndoPlan,
     values: &Values,
     source: &impl ValueSource,
     review: &mut Review,
@@ -87,7 +87,7 @@ impl Losses {
     }
 
     /// The objects outside the subject that the plan's objects owned, and that were lost after the plan's point.
-    fn owned_elsewhere(&self, subject: &Subject, plan: &Plan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
+    fn owned_elsewhere(&self, subject: &Subject, plan: &UndoPlan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
         let mut owners: HashSet<Uid> = HashSet::new();
         for step in &plan.steps {
             let Some((path, wanted)) = subject.layout.path(&step.key).zip(step.wanted) else { continue };
@@ -111,7 +111,7 @@ impl Losses {
 
     /// For each burst across the whole cluster that has one of these deletions: what the plan leaves lost, other than
     /// by an exclusion.
-    pub(crate) fn remainders(&self, subject: &Subject, deletions: &[Deletion], plan: &Plan) -> Vec<Remainder> {
+    pub(crate) fn remainders(&self, subject: &Subject, deletions: &[Deletion], plan: &UndoPlan) -> Vec<Remainder> {
         let own: HashSet<usize> = deletions.iter().flat_map(|own| &own.members).map(|member| member.index).collect();
         let is_left = |loss: &&Loss| {
             let is_handled = subject.covers(&loss.key) || subject.selection.excludes(&loss.key);

@@ -1,7 +1,7 @@
 //! Whether a PersistentVolumeClaim has its volume. An object can be brought back, but a deleted disk cannot.
 
 use super::review::Review;
-use super::{Action, Plan};
+use super::{Action, UndoPlan};
 use crate::deletions::loss::Losses;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::volume::{RETAIN, Volume};
@@ -112,7 +112,7 @@ impl<'a> ClaimReview<'a> {
         self.claims.values().filter_map(|claim| claim.volume.as_deref()).collect()
     }
 
-    pub(crate) fn finish(mut self, plan: &Plan, losses: Option<&Losses>, review: &mut Review) {
+    pub(crate) fn finish(mut self, plan: &UndoPlan, losses: Option<&Losses>, review: &mut Review) {
         let mut may_hide_danger = self.has_encrypted_claims;
         for (key, claim) in &mut self.claims {
             let Some(volume_key) = claim.volume.as_deref() else { continue };

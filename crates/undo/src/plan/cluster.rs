@@ -1,6 +1,6 @@
 //! The running cluster, as the planners see it.
 
-use super::Plan;
+use super::UndoPlan;
 use super::hazards::{Hazards, Warnings};
 use super::planner::Planner;
 use super::review::Review;
@@ -33,7 +33,7 @@ pub trait CurrentState {
 
 /// A plan with all that is needed to explain it and to write it.
 pub struct Planned {
-    pub plan: Plan,
+    pub plan: UndoPlan,
     pub values: Values,
     pub review: Review,
 }
@@ -44,7 +44,7 @@ pub(crate) async fn compare<C: CurrentState>(
     scopes: &Selection,
     mut planner: Planner,
     mut observe: impl FnMut(&KeyValue) -> bool,
-) -> Result<Plan, C::Error> {
+) -> Result<UndoPlan, C::Error> {
     let visit = |current: &KeyValue| {
         if observe(current) {
             planner.compare(current);
@@ -60,7 +60,7 @@ pub(crate) async fn compare<C: CurrentState>(
 /// Skips the steps that would harm Kubernetes' live objects, and returns the hazards that remain.
 pub(crate) async fn avoid_hazards<C: CurrentState>(
     cluster: &C,
-    plan: &mut Plan,
+    plan: &mut UndoPlan,
     values: &Values,
     layout: &Layout,
 ) -> Result<Warnings, C::Error> {

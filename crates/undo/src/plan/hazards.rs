@@ -1,6 +1,6 @@
 //! Finds the writes of a plan that would harm the objects that Kubernetes has now.
 
-use super::{Plan, Skip};
+use super::{Skip, UndoPlan};
 use crate::kubernetes::selection::{Scope, Selection};
 use crate::kubernetes::{Layout, SERVICES, decode, is_encrypted, list, wire};
 use netsy_api::ids::Revision;
@@ -53,7 +53,7 @@ pub struct Warnings {
 impl<'a> Hazards<'a> {
     /// Collects what the plan's puts need: the forms of their values, and the addresses of their Services. A
     /// step without a wanted version is a delete, and needs nothing.
-    pub(crate) fn new(plan: &Plan, values: &Values, layout: &'a Layout) -> io::Result<Self> {
+    pub(crate) fn new(plan: &UndoPlan, values: &Values, layout: &'a Layout) -> io::Result<Self> {
         let mut hazards = Self {
             layout,
             wanted: BTreeMap::new(),
@@ -115,7 +115,7 @@ impl<'a> Hazards<'a> {
 
     /// Skips each Service of the plan whose address or node port a live Service keeps, and returns the remaining
     /// hazards.
-    pub(crate) fn finish(mut self, plan: &mut Plan) -> Warnings {
+    pub(crate) fn finish(mut self, plan: &mut UndoPlan) -> Warnings {
         // A Service that the plan overwrites or deletes releases its addresses.
         self.taken.retain(|_, holder| plan.step_for(holder).is_none());
         plan.skip(|step| {

@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 /// What differs between a cluster and an earlier state.
-pub struct Plan {
+pub struct UndoPlan {
     /// The earlier state's point.
     pub at: Moment,
     /// In key order.
@@ -54,7 +54,7 @@ pub enum Skip {
     HoldsVolume,
 }
 
-impl Plan {
+impl UndoPlan {
     /// The step that puts or deletes `key`, if there is one.
     pub fn step_for(&self, key: &[u8]) -> Option<&Step> {
         let index = self.steps.binary_search_by(|step| step.key[..].cmp(key)).ok()?;

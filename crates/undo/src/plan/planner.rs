@@ -1,13 +1,13 @@
 //! Compares a running cluster's keys with an earlier state.
 
-use super::{Plan, Skip, Step};
+use super::{Skip, Step, UndoPlan};
 use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::{LeaseId, Revision};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{Moment, State, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Builds a [`Plan`]: [`compare`](Self::compare) every key, look up the [`leases`](Self::leases), then
+/// Builds an [`UndoPlan`]: [`compare`](Self::compare) every key, look up the [`leases`](Self::leases), then
 /// [`finish`](Self::finish).
 pub(crate) struct Planner {
     at: Moment,
@@ -60,7 +60,7 @@ impl Planner {
 
     /// `header` is that of the last response with keys. `ended` has the [`leases`](Self::leases) that the cluster
     /// lacks.
-    pub(crate) fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> Plan {
+    pub(crate) fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> UndoPlan {
         let Self { at, missing, mut steps, contradiction, .. } = self;
         for (key, wanted) in missing {
             steps.push(Step { key, mod_revision: Revision(0), wanted: Some(wanted) });
@@ -69,8 +69,15 @@ impl Planner {
 
         let cluster_id = header.cluster_id;
         let cluster_revision = Revision(header.revision);
-        let mut plan =
-            Plan { at, steps, skipped: vec![], retained: BTreeSet::new(), cluster_revision, cluster_id, contradiction };
+        let mut plan = UndoPlan {
+            at,
+            steps,
+            skipped: vec![],
+            retained: BTreeSet::new(),
+            cluster_revision,
+            cluster_id,
+            contradiction,
+        };
 
         // A key that came back without its lease would never expire.
         plan.skip(|step| {

@@ -4,7 +4,7 @@ use super::cluster::{self, CurrentState, Planned};
 use super::planner::Planner;
 use super::review::Review;
 use super::undelete::is_transient;
-use super::{Plan, Skip, Step};
+use super::{Skip, Step, UndoPlan};
 use crate::history::earlier::ValueSource;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::selection::{Scope, Selection};
@@ -86,7 +86,7 @@ pub async fn plan_revert<C: CurrentState>(
 
 /// Drops the steps of the transient objects that the operator did not name, and returns their number.
 fn drop_transient(
-    plan: &mut Plan,
+    plan: &mut UndoPlan,
     subject: &Subject,
     changed: &BTreeMap<Box<[u8]>, Changed>,
     values: &Values,
@@ -127,7 +127,7 @@ fn removes_object(step: &Step, changed: &BTreeMap<Box<[u8]>, Changed>) -> bool {
 }
 
 /// Skips the steps that would delete or unbind a claim or volume that the operator did not name, or remove what it needs.
-fn keep_volumes(plan: &mut Plan, subject: &Subject, changed: &BTreeMap<Box<[u8]>, Changed>) {
+fn keep_volumes(plan: &mut UndoPlan, subject: &Subject, changed: &BTreeMap<Box<[u8]>, Changed>) {
     let layout = &subject.layout;
     let removes_object = |step: &Step| removes_object(step, changed);
 

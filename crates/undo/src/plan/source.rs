@@ -1,6 +1,6 @@
 //! Checks that a source holds the running cluster's own past, so that a revert writes no other cluster's keys.
 
-use super::Plan;
+use super::UndoPlan;
 use netsy_api::ids::ClusterUid;
 use netsy_api::operator::ClusterView;
 use netsy_backup::{Point, Result, Timeline};
@@ -15,7 +15,7 @@ pub enum IdentityMatch {
     },
     /// The source or the cluster has no identity, so [`shares_database`] decides.
     DependsOnDatabases,
-    /// Only [`Plan::check_history`] can tell the source from another cluster's.
+    /// Only [`UndoPlan::check_history`] can tell the source from another cluster's.
     Unknown,
 }
 
@@ -50,7 +50,7 @@ pub enum OtherHistory {
     Diverged { key: Box<[u8]> },
 }
 
-impl Plan {
+impl UndoPlan {
     /// Checks that the plan's earlier state is from the running cluster's past. Copies of a bucket share its identity,
     /// and can still diverge. `cluster_id` is that of the state's source.
     pub fn check_history(&self, cluster_id: &str) -> Result<(), OtherHistory> {

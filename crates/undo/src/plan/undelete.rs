@@ -4,7 +4,7 @@ use super::claims::ClaimReview;
 use super::cluster::{self, CurrentState, Planned};
 use super::planner::Planner;
 use super::review::Review;
-use super::{Action, Plan, Skip, Step, aftermath};
+use super::{Action, Skip, Step, UndoPlan, aftermath};
 use crate::deletions::Deletion;
 use crate::deletions::facts::{Facts, is_helm_release};
 use crate::deletions::loss::{End, Losses};
@@ -243,7 +243,7 @@ impl<'a> Undeleter<'a> {
     }
 
     /// Narrows a revert's plan to the steps that undelete a key. Skipped steps are not written, but are reported.
-    fn narrow(&self, plan: &mut Plan) {
+    fn narrow(&self, plan: &mut UndoPlan) {
         // Kubernetes' Events all have leases, and are too many to report singly. `finish` drops the unnamed Events.
         let subject = self.request.subject;
         let is_event = |step: &Step| subject.layout.resource(&step.key) == EVENTS;
@@ -294,7 +294,7 @@ impl<'a> Undeleter<'a> {
     }
 
     /// Removes the steps that their values rule out, and returns what the operator must know about the remaining plan.
-    fn finish(mut self, plan: &mut Plan, values: &Values) -> io::Result<(Review, ClaimReview<'a>)> {
+    fn finish(mut self, plan: &mut UndoPlan, values: &Values) -> io::Result<(Review, ClaimReview<'a>)> {
         let subject = self.request.subject;
         let layout = &subject.layout;
         self.select_volumes(plan, values)?;
@@ -347,7 +347,7 @@ impl<'a> Undeleter<'a> {
     }
 
     /// The volumes that Kubernetes would destroy once they are written, because their claims are not known to exist.
-    fn volumes_without_claims(&self, plan: &Plan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
+    fn volumes_without_claims(&self, plan: &UndoPlan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
         let mut keys = BTreeSet::new();
         for step in plan.steps.iter().filter(|step| self.request.subject.layout.resource(&step.key) == VOLUMES) {
             let Some(wanted) = &step.wanted else { continue };
@@ -362,7 +362,7 @@ impl<'a> Undeleter<'a> {
     }
 
     /// Finds the volume of each lost claim, and drops the steps of the volumes that no selected claim names.
-    fn select_volumes(&mut self, plan: &mut Plan, values: &Values) -> io::Result<()> {
+    fn select_volumes(&mut self, plan: &mut UndoPlan, values: &Values) -> io::Result<()> {
         // Without a deletion, the selection also has the claims that were never lost.
         let was_lost = |key: &[u8]| {
             self.request.deletions.is_some() || plan.step_for(key).is_some() || self.recreated.contains(key)
@@ -380,7 +380,7 @@ impl<'a> Undeleter<'a> {
 
     /// Reports the namespaces and CRDs that would still be terminating or absent after the plan. `needed` has the keys
     /// of those that the plan's objects belong to.
-    fn review_containers(&self, plan: &Plan, needed: BTreeSet<Vec<u8>>, review: &mut Review) {
+    fn review_containers(&self, plan: &UndoPlan, needed: BTreeSet<Vec<u8>>, review: &mut Review) {
         let is_planned = |key: &[u8]| plan.step_for(key).is_some();
         let named = self.request.subject.named_scopes();
         for key in &self.containers {

@@ -8,7 +8,7 @@ mod volumes;
 
 use super::deletions::Deletion;
 use super::kubernetes::Layout;
-use super::plan::Plan;
+use super::plan::UndoPlan;
 use crate::history::index::{Builder, Index};
 use crate::kubernetes::selection::{Scope, Selection};
 use crate::kubernetes::subject::Subject;
@@ -163,7 +163,7 @@ fn short(key: &[u8]) -> &str {
     std::str::from_utf8(key).unwrap().strip_prefix(ROOT).unwrap()
 }
 
-fn keys_of(plan: &Plan) -> Vec<&str> {
+fn keys_of(plan: &UndoPlan) -> Vec<&str> {
     plan.steps.iter().map(|step| short(&step.key)).collect()
 }
 

@@ -7,7 +7,7 @@ fn revert(history: &History, subject: &Subject, to: Revision) -> Planned {
     history.index().preview_revert(subject, at, &Progress::default()).unwrap()
 }
 
-fn kept(plan: &Plan) -> Vec<&str> {
+fn kept(plan: &UndoPlan) -> Vec<&str> {
     plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).map(|(step, _)| short(&step.key)).collect()
 }
 

@@ -17,7 +17,9 @@ use anyhow::{Context, bail, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use netsy_backup::{ClusterSettings, DataDirectory, Point, RestoreOptions, Restored, Source, Target, Timeline, utc};
+use netsy_backup::{
+    ClusterSettings, DataDirectory, Point, RestoreOptions, RestoreSource, Restored, Target, Timeline, utc,
+};
 use netsy_bucket::encryption::{KeyObject, KeySettings};
 use netsy_etcd_files::EtcdFile;
 use netsy_localdb::LocalDb;
@@ -151,13 +153,13 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
 
         let mut when = format!("That revision is from {}.\n", utc(restored.source.time));
         match &source {
-            Source::Bucket(timeline) => {
+            RestoreSource::Bucket(timeline) => {
                 warn_of_source(timeline, &args, &restored);
                 if args.at == Point::Latest {
                     when += &Freshness::of(timeline, restored.source).sentence();
                 }
             }
-            Source::Etcd(_) => when = "An etcd snapshot does not record its time.\n".to_owned(),
+            RestoreSource::Etcd(_) => when = "An etcd snapshot does not record its time.\n".to_owned(),
             _ => {}
         }
         if let Some(later) = restored.auth_from {
@@ -208,7 +210,7 @@ fn add_member_settings(member: &ClusterConfig, from: &str, origin: &mut Origin, 
     }
 }
 
-fn warn_if_renamed(source: &Source, cluster_id: &str) {
+fn warn_if_renamed(source: &RestoreSource, cluster_id: &str) {
     if let Some(earlier) = source.cluster_id().filter(|earlier| !restore_accepts_name(cluster_id, earlier)) {
         progress::clear();
         logs::on_stderr(&format!(
@@ -309,31 +311,31 @@ fn is_cluster_file(path: &Path) -> std::io::Result<bool> {
     Ok(crate::input::trim(&String::from_utf8_lossy(&start)).starts_with(['{', '/']))
 }
 
-async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
+async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<RestoreSource> {
     let file = match origin {
         Origin::Bucket(location) => return open_bucket(&location, args, progress).await,
         Origin::DataDirectory(path) => {
             let replication = ClusterCache::read(&path).map(|cache| cache.manifest.replication());
-            return Ok(Source::DataDirectory(DataDirectory::open(&path, replication)?));
+            return Ok(RestoreSource::DataDirectory(DataDirectory::open(&path, replication)?));
         }
         Origin::EtcdFile(file) => file,
         Origin::RunningEtcd(etcd) => download(&etcd, progress).await?,
     };
-    Ok(Source::Etcd(if args.skip_hash_check {
+    Ok(RestoreSource::Etcd(if args.skip_hash_check {
         EtcdFile::open(file, &args.from, true, progress)?
     } else {
         EtcdFile::open_for_restore(file, &args.from, progress)?
     }))
 }
 
-async fn open_bucket(location: &Location, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
+async fn open_bucket(location: &Location, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<RestoreSource> {
     let bucket = location.open_read_only().await?;
     let mut source = if args.allow_incomplete {
-        Source::in_incomplete_bucket(bucket, progress).await?
+        RestoreSource::in_incomplete_bucket(bucket, progress).await?
     } else {
-        Source::in_bucket(bucket, progress).await?
+        RestoreSource::in_bucket(bucket, progress).await?
     };
-    if let Source::Bucket(timeline) = &mut source {
+    if let RestoreSource::Bucket(timeline) = &mut source {
         if !args.allow_incomplete && args.at == Point::Latest {
             timeline.require_known_end()?;
         }

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use netsy_api::ids::ClusterUid;
 use netsy_api::operator::{ClusterRequest, ClusterView};
 use netsy_backup::Timeline;
-use netsy_undo::{IdentityMatch, OtherHistory, Plan, shares_database};
+use netsy_undo::{IdentityMatch, OtherHistory, UndoPlan, shares_database};
 use std::time::Duration;
 
 const REMEDY: &str = "correct --endpoints or the bucket. To take keys from another cluster on purpose, such as the one \
@@ -45,7 +45,7 @@ pub async fn running_identity(node: &Connected) -> anyhow::Result<Option<Cluster
     Ok(status["cluster"]["uid"].as_str().and_then(|uid| uid.parse().ok()))
 }
 
-pub fn check_history(source: &Timeline, node: &Connected, plan: &Plan) -> anyhow::Result<()> {
+pub fn check_history(source: &Timeline, node: &Connected, plan: &UndoPlan) -> anyhow::Result<()> {
     let name = source.name();
     let endpoint = &node.endpoint;
     let cluster = source.cluster_id();

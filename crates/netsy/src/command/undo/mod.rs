@@ -17,7 +17,7 @@ use clap::Args;
 use connection::Connection;
 use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
-use netsy_undo::{IfOutdated, Layout, Plan, Planned, Prepared, Review, Scope, Selection, Written};
+use netsy_undo::{IfOutdated, Layout, Planned, Prepared, Review, Scope, Selection, UndoPlan, Written};
 use std::ffi::OsString;
 use std::io::Write;
 
@@ -89,7 +89,12 @@ impl UndoArgs {
     }
 
     /// Checks that `timeline` is the cluster's past, up to the requested point if there is one.
-    pub async fn check_source(&self, timeline: &Timeline, plan: &Plan, requested: Option<Point>) -> anyhow::Result<()> {
+    pub async fn check_source(
+        &self,
+        timeline: &Timeline,
+        plan: &UndoPlan,
+        requested: Option<Point>,
+    ) -> anyhow::Result<()> {
         if let Some(requested) = requested {
             ensure!(
                 !plan.is_source_stale(timeline, requested).await?,

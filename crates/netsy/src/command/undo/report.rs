@@ -6,7 +6,8 @@ use crate::command::status_text::binary_size;
 use crate::logs;
 use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
 use netsy_undo::{
-    ApplyError, ClaimFault, ClusterError, ExpectedClaim, Plan, Prepared, Remainder, Review, Shortage, Skip, Warnings,
+    ApplyError, ClaimFault, ClusterError, ExpectedClaim, Prepared, Remainder, Review, Shortage, Skip, UndoPlan,
+    Warnings,
 };
 
 /// Of a longer list, a message names only the start.
@@ -17,7 +18,7 @@ const SPACE_REMEDY: &str = "deleted and overwritten values count against a quota
     compact` with the current revision, which leaves the bucket's history as it is, or raise the quota";
 
 /// One line for each key.
-pub fn describe(plan: &Plan, review: &Review) -> String {
+pub fn describe(plan: &UndoPlan, review: &Review) -> String {
     let mut lines = String::new();
     for step in &plan.steps {
         let lease = crate::command::output::lease(step.wanted.map_or(0, |wanted| wanted.lease.0));
@@ -54,7 +55,7 @@ fn keys<K: AsRef<[u8]>>(keys: &std::collections::BTreeSet<K>) -> Option<String> 
 }
 
 /// Why Kubernetes would delete the plan's objects again.
-pub fn refusal(plan: &Plan, review: &Review) -> Option<String> {
+pub fn refusal(plan: &UndoPlan, review: &Review) -> Option<String> {
     if let Some(keys) = keys(&review.being_deleted) {
         let example = review.before_deletion.map(|before| format!(" such as --to {before},")).unwrap_or_default();
         return Some(format!(
@@ -102,7 +103,7 @@ fn remainder(remainder: &Remainder, commands: &Commands) -> String {
     )
 }
 
-pub fn warnings(plan: &Plan, review: &Review, commands: &Commands) -> Vec<String> {
+pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<String> {
     let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
     let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
     let kept = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).count();
