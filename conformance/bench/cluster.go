@@ -39,8 +39,6 @@ type topology struct {
 	settings map[string]any
 	// More variables for the nodes, as NAME=value.
 	environment []string
-	// Those that only the baseline gets.
-	baselineEnvironment []string
 }
 
 type node struct {
@@ -85,7 +83,6 @@ func startCluster(p product, t topology) (*cluster, error) {
 			return nil, fmt.Errorf("-config: %w", err)
 		}
 		if p.name == "baseline" {
-			t.environment = slices.Concat(t.environment, t.baselineEnvironment)
 			if err := json.Unmarshal([]byte(*baseConfig), &settings); err != nil {
 				return nil, fmt.Errorf("-baseline-config: %w", err)
 			}

@@ -30,7 +30,6 @@ var (
 	_            = flag.Bool("usage", false, "instead of the rows, measure netsy usage on -keys keys")
 	_            = flag.Bool("undelete", false, "instead of the rows, measure how long other writes wait for netsy undelete")
 	_            = flag.Bool("ui", false, "instead of the rows, measure netsy ui on -keys keys")
-	_            = flag.Bool("writer-cost", false, "instead of the rows, measure what recording the writers costs")
 	historySize  = flag.Int64("history", 0, "instead of the rows, measure undo on a history of this many `revisions`, such as 8000000")
 	bucketMs     = flag.String("bucket-ms", "", "instead of the rows, measure commits through a bucket with these `delays`, such as 30,100")
 	fillURL      = flag.String("fill", "", "instead of the rows, put -keys values of 4 KiB into the server at this `URL`")
@@ -65,7 +64,6 @@ var modes = []mode{
 	{[]string{"undelete", "rounds", "config"}, reportUndelete},
 	{[]string{"history", "keys", "rate", "rounds", "config"}, reportHistory},
 	{[]string{"replace", "rounds", "idle-wait", "config"}, reportReplacements},
-	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},
 	{[]string{"neighbour", "from"}, runNeighbour},

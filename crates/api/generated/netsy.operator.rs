@@ -192,25 +192,6 @@ pub struct RecoverResponse {
     pub kept: ::core::option::Option<LogEnd>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PrefixesRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PrefixesResponse {
-    /// At most ten, most keys first.
-    #[prost(message, repeated, tag = "1")]
-    pub prefixes: ::prost::alloc::vec::Vec<PrefixUsage>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PrefixUsage {
-    /// Ends at the first or second "/" after a key's first byte.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub prefix: ::prost::bytes::Bytes,
-    #[prost(uint64, tag = "2")]
-    pub keys: u64,
-    /// Versions and tombstones that compaction has not removed.
-    #[prost(uint64, tag = "3")]
-    pub versions: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MigrationRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MigrationView {

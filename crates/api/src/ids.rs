@@ -158,8 +158,6 @@ pub fn check_name(what: &str, name: &str) -> Result<(), InvalidId> {
 }
 
 /// A node's name, unique in its cluster: a lower-case host name of at most [`NODE_ID_CHARS_MAX`] characters.
-///
-/// The first release reads only ids that also pass [`check_name`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct NodeId(String);

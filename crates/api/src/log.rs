@@ -125,10 +125,10 @@ impl Record<'_> {
     /// The version that marks a put as a record.
     pub const VERSION: i64 = 0;
 
-    /// Deletes a record that never exists, so that its entry changes nothing. Needs feature level 3.
+    /// Deletes a record that never exists, so that its entry changes nothing.
     pub const NO_OP: Record<'static> = Record { name: b"no-op", value: b"" };
 
-    /// Precedes the node ID in the name of a member's record. Needs feature level 5.
+    /// Precedes the node ID in the name of a member's record.
     pub const MEMBER_PREFIX: &'static str = "member/";
 }
 

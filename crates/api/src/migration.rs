@@ -4,7 +4,7 @@ use crate::record::Migration;
 use crate::record::migration::State;
 
 impl Migration {
-    /// The name of its system record. Needs feature level 3.
+    /// The name of its system record.
     pub const RECORD: &str = "migration";
     /// The states' names, in the order of their numbers.
     pub const STATES: [&str; 5] = ["copying", "following", "fencing", "done", "aborted"];

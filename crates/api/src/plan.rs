@@ -1,6 +1,6 @@
 //! Plans: many guarded writes that commit as one entry, in which each key change has a revision of its own.
 //!
-//! Such an entry starts with [`Record::PLAN`], and has the revision of its last key change. It needs feature level 5.
+//! Such an entry starts with [`Record::PLAN`], and has the revision of its last key change.
 
 pub use crate::generated::netsy::plan::*;
 use crate::ids::Revision;

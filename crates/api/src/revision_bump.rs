@@ -20,7 +20,7 @@ pub fn unreachable_revision(revision: Revision, then: UnixMillis, now: UnixMilli
 }
 
 impl Entry {
-    /// The entry that raises the revision from `from` to `to`. Needs feature level 2.
+    /// The entry that raises the revision from `from` to `to`.
     pub fn bump(index: LogIndex, term: Term, time: UnixMillis, from: Revision, to: Revision) -> Self {
         let mutations = [from, to].map(|revision| Mutation::Compact { revision }).into();
         Self { index, term, time, revision: to, mutations }

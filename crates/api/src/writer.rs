@@ -37,7 +37,7 @@ pub enum Writer {
 }
 
 impl Writer {
-    /// The name of its system record. Needs feature level 4.
+    /// The name of its system record.
     pub const RECORD: &'static [u8] = b"writer";
 
     pub fn encode(&self) -> Vec<u8> {

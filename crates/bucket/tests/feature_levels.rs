@@ -59,7 +59,7 @@ fn schema_3_is_stable_and_no_flipped_bit_is_misread() {
 #[test]
 fn a_cluster_above_the_supported_level_is_refused() {
     let mut manifest: ClusterManifest = schema_2("cluster");
-    assert_eq!(manifest.feature_level(), FeatureLevel::MIN);
+    assert_eq!(manifest.feature_level(), FeatureLevel::FIRST);
     manifest.raise_feature_level(FeatureLevel(FeatureLevel::MAX.0 + 1));
     let refused = ClusterManifest::check(&manifest);
     assert!(
@@ -71,11 +71,11 @@ fn a_cluster_above_the_supported_level_is_refused() {
 #[test]
 fn a_claim_of_support_does_not_survive_a_rollback() {
     let mut registration: Registration = schema_2("registration");
-    assert_eq!(registration.feature_level_max(), FeatureLevel::MIN);
+    assert_eq!(registration.feature_level_max(), FeatureLevel::FIRST);
     registration.set_feature_level_max(FeatureLevel(2));
     assert_eq!(registration.feature_level_max(), FeatureLevel(2));
     registration.boot += 1;
-    assert_eq!(registration.feature_level_max(), FeatureLevel::MIN);
+    assert_eq!(registration.feature_level_max(), FeatureLevel::FIRST);
 }
 
 #[test]

@@ -11,12 +11,12 @@ use netsy_bucket::control::manifest::{JsonObject, Registration};
 use netsy_bucket::control::member::Membership;
 use netsy_bucket::format::{ChunkMeta, decode_chunk, encode_chunk};
 use netsy_bucket::inspect::{InspectFormat, inspect};
-use netsy_mvcc::auth::{AuthChange, AuthError, Caller, RecordFormat};
+use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
 use netsy_mvcc::{Store, StoreConfig};
-use std::path::PathBuf;
 use std::sync::Arc;
 
-const FORMATS: [RecordFormat; 2] = [RecordFormat::Inline, RecordFormat::PerGrant];
+const INLINE_PATH: &str = "tests/fixtures/chunk-v2-records.netsy";
+const GRANTS_PATH: &str = "tests/fixtures/chunk-v2-grant-records.netsy";
 const NO_OP_PATH: &str = "tests/fixtures/chunk-v2-no-op.netsy";
 const WRITERS_PATH: &str = "tests/fixtures/chunk-v2-writers.netsy";
 const MEMBERS_PATH: &str = "tests/fixtures/chunk-v2-members.netsy";
@@ -25,19 +25,11 @@ const PASSWORD_HASH: &str = "fixture-password-hash";
 const TOKEN_KEY: &str = "fixture-token-key";
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
-fn path(format: RecordFormat) -> PathBuf {
-    let name = match format {
-        RecordFormat::Inline => "chunk-v2-records.netsy",
-        RecordFormat::PerGrant => "chunk-v2-grant-records.netsy",
-    };
-    ["tests/fixtures", name].iter().collect()
+fn fixture(path: &str) -> Bytes {
+    std::fs::read(path).expect("the fixture").into()
 }
 
-fn fixture(format: RecordFormat) -> Bytes {
-    std::fs::read(path(format)).expect("the fixture").into()
-}
-
-fn encode(node: &str, format: RecordFormat) -> Bytes {
+fn encode(node: &str) -> Bytes {
     let permission =
         Permission { perm_type: permission::Type::Readwrite as i32, key: "a".into(), range_end: "b".into() };
     let changes = [
@@ -49,11 +41,11 @@ fn encode(node: &str, format: RecordFormat) -> Bytes {
         AuthChange::GrantRole { user: "app".into(), role: "writer".into() },
         AuthChange::AddRole { name: "deleted".into() },
         AuthChange::DeleteRole { name: "deleted".into() },
-        AuthChange::Enable { token_key: TOKEN_KEY.into() },
+        AuthChange::Enable,
     ];
     let mut store = Store::new(StoreConfig::default());
     let entries = changes.map(|change| {
-        let done = store.evaluate_auth_as(Term(1), TIME, &Caller::Node, &change, format).expect("a valid change");
+        let done = store.evaluate_auth(Term(1), TIME, &Caller::Node, &change).expect("a valid change");
         done.entry.expect("an entry")
     });
     encode_entries(node, &entries)
@@ -143,8 +135,8 @@ fn plan() -> Vec<Arc<Entry>> {
 #[test]
 #[ignore = "writes the fixture"]
 fn write_fixture() {
-    for format in FORMATS.into_iter().filter(|format| !path(*format).exists()) {
-        std::fs::write(path(format), encode("n1", format)).expect("write");
+    if !std::fs::exists(GRANTS_PATH).expect("the directory") {
+        std::fs::write(GRANTS_PATH, encode("n1")).expect("write");
     }
     if !std::fs::exists(NO_OP_PATH).expect("the directory") {
         std::fs::write(NO_OP_PATH, encode_entries("n1", &[no_op()])).expect("write");
@@ -215,16 +207,20 @@ fn the_no_op_fixture_changes_no_state() {
 
 #[test]
 fn the_fixtures_decode_to_their_users_and_roles() {
-    FORMATS.into_iter().for_each(check_fixture);
+    [INLINE_PATH, GRANTS_PATH].into_iter().for_each(check_fixture);
 }
 
-fn check_fixture(format: RecordFormat) {
-    let chunk = decode_chunk(&fixture(format)).expect("decode");
-    assert_eq!(
-        chunk.entries,
-        decode_chunk(&encode("n1", format)).expect("decode").entries,
-        "the encoding of records has changed"
-    );
+#[test]
+fn the_encoding_of_users_and_roles_is_unchanged() {
+    let [stored, current] =
+        [fixture(GRANTS_PATH), encode("n1")].map(|bytes| decode_chunk(&bytes).expect("decode").entries);
+    // The fixture's last entry also has a token key.
+    let last = stored.len() - 1;
+    assert_eq!(stored[..last], current[..last]);
+}
+
+fn check_fixture(path: &str) {
+    let chunk = decode_chunk(&fixture(path)).expect("decode");
     let mut store = Store::new(StoreConfig::default());
     for entry in chunk.entries {
         store.apply(entry).expect("apply");
@@ -232,7 +228,7 @@ fn check_fixture(format: RecordFormat) {
     store.set_visible(store.last_index());
     let auth = store.auth();
     let app = Caller::Certified("app".into());
-    assert_eq!((auth.is_enabled(), auth.revision(), auth.token_key()), (true, 9, TOKEN_KEY.as_bytes()));
+    assert_eq!((auth.is_enabled(), auth.revision()), (true, 9));
     assert_eq!(auth.user("root").expect("root").password_hash, PASSWORD_HASH);
     assert!(auth.user("app").expect("app").no_password);
     assert_eq!(auth.role_names().collect::<Vec<_>>(), ["writer"]);
@@ -244,8 +240,7 @@ fn check_fixture(format: RecordFormat) {
 fn inspect_prints_record_names_but_no_values() {
     for format in [InspectFormat::Text, InspectFormat::JsonLines] {
         let mut output = Vec::new();
-        let inspection =
-            inspect("chunk.netsy", &fixture(RecordFormat::PerGrant), format, &mut output).expect("inspect");
+        let inspection = inspect("chunk.netsy", &fixture(GRANTS_PATH), format, &mut output).expect("inspect");
         let text = String::from_utf8(output).expect("UTF-8");
         assert!(inspection.faults.is_empty() && text.contains("system_record") && text.contains("user/root"), "{text}");
         for secret in [PASSWORD_HASH, TOKEN_KEY] {
@@ -257,10 +252,7 @@ fn inspect_prints_record_names_but_no_values() {
 
 #[test]
 fn inspect_does_not_take_a_chunk_that_starts_with_a_brace_for_json() {
-    let chunk = (1..=128)
-        .map(|length| encode(&"n".repeat(length), RecordFormat::Inline))
-        .find(|chunk| chunk[0] == b'{')
-        .expect("a chunk");
+    let chunk = (1..=128).map(|length| encode(&"n".repeat(length))).find(|chunk| chunk[0] == b'{').expect("a chunk");
     let inspection = inspect("chunk.netsy", &chunk, InspectFormat::Text, &mut Vec::new()).expect("inspect");
     assert!(inspection.faults.is_empty(), "{:?}", inspection.faults);
 }

@@ -203,11 +203,6 @@ impl<'a> Versions<'a> {
         self.newest
     }
 
-    /// How many there are, tombstones included.
-    pub(crate) fn count(&self) -> usize {
-        1 + self.histories.lists.get(self.newest.history as usize).map_or(0, VecDeque::len)
-    }
-
     /// All of them, oldest first.
     pub(crate) fn all(self) -> impl Iterator<Item = &'a Version> {
         self.histories.lists.get(self.newest.history as usize).into_iter().flatten().chain([self.newest])

@@ -50,9 +50,4 @@ impl LastWriter {
     }
 }
 
-impl Store {
-    /// Whether the log has named a writer. Later key changes then count as that writer's, unless they name their own.
-    pub fn has_writer(&self) -> bool {
-        self.writer.newest.is_some()
-    }
-}
+impl Store {}

@@ -1,6 +1,6 @@
 //! The state that [system records](netsy_api::log::Record) hold.
 
-use crate::auth::{AuthChange, AuthError, AuthState, Caller, RecordFormat};
+use crate::auth::{AuthChange, AuthError, AuthState, Caller};
 use crate::effects::Effects;
 use crate::request::{Evaluated, Outcome, TxnResult};
 use crate::store::Store;
@@ -98,17 +98,16 @@ impl Store {
         self.head_records.migration.as_ref().is_some_and(|migration| migration.state() == State::Copying)
     }
 
-    /// Like [`evaluate_auth`](Self::evaluate_auth), in the format that the cluster's feature level allows.
-    pub fn evaluate_auth_as(
+    /// Like [`evaluate`](Self::evaluate), for an auth change. Its outcome is that of an empty transaction.
+    pub fn evaluate_auth(
         &mut self,
         term: Term,
         now: UnixMillis,
         caller: &Caller,
         change: &AuthChange,
-        format: RecordFormat,
     ) -> Result<Evaluated, AuthError> {
         self.head_records.auth.require_root(caller)?;
-        let records = self.head_records.auth.records_for(change, format)?;
+        let records = self.head_records.auth.records_for(change)?;
         let mut effects = Effects::new(self, records.len(), usize::MAX);
         if records.iter().any(|(name, value)| effects.record(Record { name: name.as_bytes(), value }).is_err()) {
             effects.abort();

@@ -8,7 +8,7 @@ use netsy_api::authpb::permission::Type;
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::{Entry, Record, Row};
 use netsy_fuzz::Verdict;
-use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller, RecordFormat};
+use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller};
 use netsy_mvcc::{Evaluated, HashKv, Store, StoreConfig, WriteRequest};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ const ROLES: [&str; 3] = ["r0", "r1", "r2"];
 
 /// Evaluates a change without making it visible.
 fn evaluate(h: &mut Harness, change: &AuthChange) -> Result<Evaluated, AuthError> {
-    let done = h.store.evaluate_auth_as(h.term, UnixMillis(7), &Caller::Node, change, RecordFormat::PerGrant)?;
+    let done = h.store.evaluate_auth(h.term, UnixMillis(7), &Caller::Node, change)?;
     if let Some(entry) = &done.entry {
         h.db.rows.extend(entry.rows(done.first_position).map(|row| (row.position, row)));
         h.entries.push(entry.clone());
@@ -57,7 +57,7 @@ fn revoke(role: &str, key: &'static str, end: &'static str) -> AuthChange {
 }
 
 fn enable() -> AuthChange {
-    AuthChange::Enable { token_key: "key".into() }
+    AuthChange::Enable
 }
 
 fn alice() -> Caller {

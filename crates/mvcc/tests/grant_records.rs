@@ -1,14 +1,15 @@
 //! Grants as records of their own against grants inside users and roles, and superseded rows without a compaction.
 
 use crate::common;
+use netsy_mvcc::system_records::SystemRecords;
 
 use common::{Harness, load, put};
 use netsy_api::authpb::Permission;
 use netsy_api::etcdserverpb::PutRequest;
-use netsy_api::ids::{LeaseId, LogIndex, UnixMillis};
+use netsy_api::ids::{LeaseId, LogIndex, Position, UnixMillis};
 use netsy_api::log::{Entry, Record};
 use netsy_api::record;
-use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller, RecordFormat, inline_grants};
+use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller, auth_records};
 use netsy_mvcc::{Store, StoreConfig, WriteRequest};
 use proptest::prelude::*;
 use prost::Message;
@@ -16,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Returns the bytes that the change adds to the log.
-fn commit(h: &mut Harness, change: &AuthChange, format: RecordFormat) -> Result<usize, AuthError> {
-    let done = h.store.evaluate_auth_as(h.term, UnixMillis(7), &Caller::Node, change, format)?;
+fn commit(h: &mut Harness, change: &AuthChange) -> Result<usize, AuthError> {
+    let done = h.store.evaluate_auth(h.term, UnixMillis(7), &Caller::Node, change)?;
     let Some(entry) = done.entry else { return Ok(0) };
     h.db.rows.extend(entry.rows(done.first_position).map(|row| (row.position, row)));
     h.settle();
@@ -81,22 +82,45 @@ fn change([kind, first, second, key, end]: [usize; 5]) -> AuthChange {
     }
 }
 
+/// Stores every user and role with its grants inline, as feature level 2 and an import do.
+fn with_inline_grants(h: &Harness) -> Harness {
+    let auth = h.store.auth();
+    let settings = record::AuthSettings { revision: auth.revision(), ..Default::default() };
+    let mut records = vec![("auth".to_owned(), settings.encode_to_vec())];
+    for name in auth.user_names() {
+        records.push((format!("user/{name}"), auth.user(name).expect("a user").encode_to_vec()));
+    }
+    for name in auth.role_names() {
+        let permissions = auth.role(name).expect("a role").permissions().to_vec();
+        records.push((format!("role/{name}"), record::Role { create_revision: 1, permissions }.encode_to_vec()));
+    }
+
+    let mut inline = Harness::default();
+    let mutations = records.iter().map(|(name, value)| Record { name: name.as_bytes(), value }.into()).collect();
+    let revision = inline.store.head_revision();
+    let entry = Arc::new(Entry { index: LogIndex(1), term: inline.term, time: UnixMillis(7), revision, mutations });
+    inline.db.rows.extend(entry.rows(Position(1)).map(|row| (row.position, row)));
+    inline.store.apply(entry).expect("apply");
+    inline.settle();
+    inline
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// The format varies at random, as it would with a Primary that has not learned of the new feature level.
     #[test]
-    fn both_formats_give_the_same_state_however_many_rows_are_deleted(
-        steps in prop::collection::vec((any_change(), prop::bool::weighted(0.6), 0..4_usize, any::<bool>()), 1..80),
+    fn inline_grants_are_converted_to_the_same_state_however_many_rows_are_deleted(
+        steps in prop::collection::vec((any_change(), prop::bool::weighted(0.2), 0..4_usize, any::<bool>()), 1..80),
     ) {
-        let mut inline = Harness::default();
+        let mut expected = Harness::default();
         let mut h = Harness::default();
-        for (numbers, per_grant, deleted, restarts) in steps {
+        for (numbers, inlines, deleted, restarts) in steps {
+            if inlines {
+                h = with_inline_grants(&h);
+            }
             let change = change(numbers);
-            let format = if per_grant { RecordFormat::PerGrant } else { RecordFormat::Inline };
-            let expected = commit(&mut inline, &change, RecordFormat::Inline).map(drop);
-            prop_assert_eq!(commit(&mut h, &change, format).map(drop), expected);
-            prop_assert_eq!(observe(h.store.auth()), observe(inline.store.auth()));
+            prop_assert_eq!(commit(&mut h, &change).map(drop), commit(&mut expected, &change).map(drop));
+            prop_assert_eq!(observe(h.store.auth()), observe(expected.store.auth()));
             delete_superseded(&mut h, deleted);
             let reloaded = reload(&h);
             prop_assert_eq!(reloaded.auth(), h.store.auth());
@@ -104,22 +128,23 @@ proptest! {
                 h.store = reloaded;
             }
         }
+
         // What a restore writes.
-        let live = |h: &mut Harness| {
-            delete_superseded(h, usize::MAX);
-            let records = h.db.rows.values().filter_map(|row| row.mutation.as_record());
-            let records: BTreeMap<_, _> = records.map(|record| (record.name.to_vec(), record.value.to_vec())).collect();
-            assert_eq!(records.len(), h.db.rows.len());
-            records
-        };
-        prop_assert_eq!(inline_grants(&live(&mut h)), Ok(live(&mut inline)));
+        delete_superseded(&mut h, usize::MAX);
+        let live = h.db.rows.values().filter_map(|row| row.mutation.as_record());
+        let live: BTreeMap<_, _> = live.map(|record| (record.name.to_vec(), record.value.to_vec())).collect();
+        let mut restored = SystemRecords::default();
+        for record in auth_records(&live).expect("valid records") {
+            restored.apply(record, Position(0)).expect("apply");
+        }
+        prop_assert_eq!(observe(&restored.auth), observe(expected.store.auth()));
     }
 }
 
 #[test]
 fn a_grant_costs_the_same_however_many_precede_it() {
     let mut h = Harness::default();
-    let mut change = |change| commit(&mut h, &change, RecordFormat::PerGrant).expect("a valid change");
+    let mut change = |change| commit(&mut h, &change).expect("a valid change");
     change(AuthChange::AddUser { name: "user".into(), password_hash: None });
     change(AuthChange::AddRole { name: "app".into() });
     for number in 0..500 {
@@ -144,7 +169,7 @@ fn the_conversion_of_an_imported_role_keeps_repeated_ranges() {
     let revision = h.store.head_revision();
     let mutations = vec![Record { name: b"role/app", value: &value }.into()];
     h.store.apply(Arc::new(Entry { index, term: h.term, time: UnixMillis(7), revision, mutations })).expect("apply");
-    commit(&mut h, &grant("app", 0, "c", ""), RecordFormat::PerGrant).expect("a valid change");
+    commit(&mut h, &grant("app", 0, "c", "")).expect("a valid change");
     assert_eq!(h.store.auth().role("app").expect("the role").permissions()[..2], permissions);
 }
 

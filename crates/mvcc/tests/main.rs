@@ -8,6 +8,5 @@ mod lifecycle;
 mod mirror;
 mod mismatches;
 mod plans;
-mod prefix_usage;
 mod random_operations;
 mod writers;

@@ -7,7 +7,7 @@ use netsy_api::log::{AlarmKind, Entry};
 use netsy_api::plan::plan_conflict::Reason;
 use netsy_api::plan::{PlannedWrite, WritePlanRequest};
 use netsy_api::writer::Writer;
-use netsy_mvcc::auth::{AuthChange, AuthError, Caller, RecordFormat};
+use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
 use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{Error, PrefixQuota, Store};
 use std::sync::Arc;
@@ -129,9 +129,9 @@ fn the_caller_must_be_allowed_to_read_and_write_every_key() {
         grant("a", permission::Type::Readwrite),
         grant("b", permission::Type::Read),
         grant("c", permission::Type::Write),
-        AuthChange::Enable { token_key: "key".into() },
+        AuthChange::Enable,
     ] {
-        h.store.evaluate_auth_as(h.term, UnixMillis(7), &Caller::Node, &change, RecordFormat::PerGrant).unwrap();
+        h.store.evaluate_auth(h.term, UnixMillis(7), &Caller::Node, &change).unwrap();
     }
     let app = Caller::Certified("app".into());
     assert_eq!(h.store.authorize_plan(&app, &[create("a")]), Ok(()));

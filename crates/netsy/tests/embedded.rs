@@ -113,28 +113,6 @@ async fn embedded_callers_are_authorized_like_any_other() {
     node.stop().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_holds_the_feature_level_until_it_restarts_without_the_limit() {
-    let directory = tempfile::tempdir().unwrap();
-    let level = || {
-        let manifest = std::fs::read(directory.path().join("bucket/cluster.json")).unwrap();
-        serde_json::from_slice::<serde_json::Value>(&manifest).unwrap()["feature_level"].as_u64().unwrap()
-    };
-    let held = builder(directory.path(), "a").feature_level_max(2).unwrap();
-    let held = held.peers("127.0.0.1:0".parse().unwrap(), None).start().await.unwrap();
-    let other = member(directory.path(), "b").await;
-    // This makes the node without a limit Primary, which checks the level every second.
-    held.stop().await.unwrap();
-    other.client().put("k", "v").await.unwrap();
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    assert_eq!(level(), 2);
-    other.stop().await.unwrap();
-
-    let released = member(directory.path(), "a").await;
-    eventually("a higher level", || level() > 2).await;
-    released.stop().await.unwrap();
-}
-
 #[tokio::test]
 async fn bad_settings_are_errors_that_name_the_value() {
     let directory = tempfile::tempdir().unwrap();
@@ -143,6 +121,8 @@ async fn bad_settings_are_errors_that_name_the_value() {
         let error = builder(directory.path(), "a").feature_level_max(level).err().unwrap();
         assert!(matches!(&error, Error::Config(why) if why.contains(&format!("level {level} "))), "{error}");
     }
+    let held = builder(directory.path(), "a").feature_level_max(5).unwrap().start().await.err().unwrap();
+    assert!(held.to_string().contains("cannot run at feature level 5"), "{held}");
     let peers = async |bind: &str, advertise| {
         builder(directory.path(), "a").peers(bind.parse().unwrap(), advertise).start().await.err().unwrap().to_string()
     };

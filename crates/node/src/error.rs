@@ -1,7 +1,6 @@
 //! The errors of requests, of background tasks and of startup, and the reasons for which a node ends.
 
 use netsy_api::ids::LogIndex;
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::ManifestError;
 use netsy_bucket::format::FormatError;
 use netsy_bucket::read::ReadError;
@@ -56,11 +55,6 @@ pub enum Unavailable {
 /// Why the Primary did not complete a change of the cluster's settings or of a migration.
 #[derive(Debug, Error)]
 pub enum ChangeError {
-    #[error(
-        "{feature} needs feature level {needed}, and the cluster is at level {level}: upgrade every node and unset \
-         NETSY_FEATURE_LEVEL_MAX, or its flag"
-    )]
-    FeatureLevel { feature: &'static str, needed: FeatureLevel, level: FeatureLevel },
     #[error("this node is no longer Primary: see `netsy status`, and try again")]
     Deposed,
     /// The problem of each node that did not accept it.

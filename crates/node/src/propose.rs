@@ -136,7 +136,7 @@ impl Proposer {
         }
     }
 
-    /// Commits an entry that changes nothing. Needs feature level 3.
+    /// Commits an entry that changes nothing.
     pub(crate) async fn no_op(&self) -> Result<(), NodeError> {
         self.propose(Proposal::new(Caller::Node, Change::NoOp), &mut Reservation::default()).await.map(drop)
     }

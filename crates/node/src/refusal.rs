@@ -2,6 +2,7 @@
 
 use crate::error::StartError;
 use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId};
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_objects::layout;
 use std::path::PathBuf;
 use thiserror::Error;
@@ -128,7 +129,21 @@ pub enum Refusal {
         own: Vec<String>,
     },
 
+    #[error(
+        "this release cannot run at feature level {0}, because its lowest is {min}: unset NETSY_FEATURE_LEVEL_MAX, or its \
+         flag. The cluster then rises to level {min}, after which it cannot be rolled back to a release before 0.5.0",
+        min = FeatureLevel::MIN
+    )]
+    LevelTooLow(FeatureLevel),
+
     // Another process is in the way.
+    #[error(
+        "node {node} accepts at most feature level {level} and is running ({evidence}), but this release needs level {min}. \
+         Put the earlier binary back on this node, upgrade every node to 0.5.0, unset NETSY_FEATURE_LEVEL_MAX and wait for \
+         level {min}; or take a backup, stop every node, and then start this release (docs/upgrades.md)",
+        min = FeatureLevel::MIN
+    )]
+    OlderNodeRuns { node: NodeId, level: FeatureLevel, evidence: &'static str },
     #[error(
         "{data_dir} is a copy of the data directory of node {node}, which is running, so this process will not replace it. \
          For a further member, add one to the cluster, with its own name and an empty data directory; to move that member, \

@@ -5,7 +5,6 @@ use crate::handler::{ForwardReply, ForwardRequest, Handler, Remote};
 use crate::inbox::Inbox;
 use crate::outbox::Outbox;
 use crate::tasks::Tasks;
-use crate::version::VERSION_OF_PARTS;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{AbortHandle, Abortable};
@@ -404,12 +403,11 @@ impl CallServer {
 
     /// Sends all but the last part of a large response, and returns that part for the final message.
     ///
-    /// Returns `None` if the call was cancelled or the connection closed. A response above `RESPONSE_BYTES_MAX`, or to
-    /// a peer that does not support parts, is returned whole, and fails later if it exceeds the message limit.
+    /// Returns `None` if the call was cancelled or the connection closed. A response above `RESPONSE_BYTES_MAX`
+    /// is returned whole, and fails later if it exceeds the message limit.
     async fn send_parts(&self, id: u64, mut response: Bytes) -> Option<Bytes> {
         let mut turn = None;
-        while (PART_BYTES + 1..=RESPONSE_BYTES_MAX).contains(&response.len()) && self.remote.version >= VERSION_OF_PARTS
-        {
+        while (PART_BYTES + 1..=RESPONSE_BYTES_MAX).contains(&response.len()) {
             let part = CallResponse { id, kind: Some(call_response::Kind::Part(response.split_to(PART_BYTES))) };
             if !self.running.lock().calls.contains_key(&id) {
                 return None;

@@ -11,14 +11,14 @@ use std::time::Duration;
 /// A longer response is not a description.
 const RESPONSE_BYTES_MAX: usize = 60 << 10;
 
-/// Returns what the node's [`Handler::describe`](crate::Handler::describe) returns, or `None` if its release lacks the
-/// request. The node admits nobody for it, so its cluster is not affected.
-pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
+/// Returns what the node's [`Handler::describe`](crate::Handler::describe) returns.
+/// The node admits nobody for it, so its cluster is not affected.
+pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Bytes, DialError> {
     request_at(tls, address, timeout, DESCRIBE_PATH).await
 }
 
 /// Like [`describe`], for a caller that only tests the connection. The node then has no reason to check its bucket.
-pub async fn probe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
+pub async fn probe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Bytes, DialError> {
     request_at(tls, address, timeout, PROBE_PATH).await
 }
 
@@ -27,7 +27,7 @@ async fn request_at(
     address: &str,
     timeout: Duration,
     path: &'static str,
-) -> Result<Option<Bytes>, DialError> {
+) -> Result<Bytes, DialError> {
     let failed = |error: String| DialError::Greeting { address: address.to_owned(), error };
     let exchange = async {
         let stream = connect_to(tls, address, timeout).await?;
@@ -36,8 +36,10 @@ async fn request_at(
             Some(tls) => tls.connect(address, stream).await.map_err(|error| failed(error.to_string()))?.0,
         };
         match request(socket, path).await {
-            Err(error) if error.reason() == Some(h2::Reason::REFUSED_STREAM) => Ok(None),
-            response => response.map(Some).map_err(|error| failed(error.to_string())),
+            Err(error) if error.reason() == Some(h2::Reason::REFUSED_STREAM) => {
+                Err(DialError::NoDescription { address: address.to_owned() })
+            }
+            response => response.map_err(|error| failed(error.to_string())),
         }
     };
     let response = tokio::time::timeout(timeout, exchange).await;

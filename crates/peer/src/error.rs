@@ -90,6 +90,12 @@ pub enum DialError {
         /// The reason.
         text: String,
     },
+    /// A node listens there, but resets the request for its description, as the earliest releases do.
+    #[error("{address}: the node there does not describe itself: upgrade it")]
+    NoDescription {
+        /// The address that was dialed.
+        address: String,
+    },
     /// The connection opened, but the handshake failed.
     #[error("{address}: the handshake failed: {error}")]
     Greeting {

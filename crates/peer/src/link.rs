@@ -32,9 +32,9 @@ pub(crate) const REVERSE_CALLS_PATH: &str = "/netsy.peer.Peer/ReverseCalls";
 pub(crate) const REVERSE_REPLICATE_PATH: &str = "/netsy.peer.Peer/ReverseReplicate";
 /// Path of the only request that needs no Hello.
 pub(crate) const DESCRIBE_PATH: &str = "/netsy.peer.Peer/Describe";
-/// The same request from a node that only tests the connection. Older releases ignore the query.
+/// The same request from a node that only tests the connection.
 pub(crate) const PROBE_PATH: &str = "/netsy.peer.Peer/Describe?probe";
-/// Carries the caller's cluster identity on the session's request. Older releases ignore it.
+/// Carries the caller's cluster identity on the session's request.
 pub(crate) const CLUSTER_UID_HEADER: &str = "netsy-cluster-uid";
 
 /// A connection that has completed its handshake.

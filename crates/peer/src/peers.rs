@@ -8,7 +8,6 @@ use crate::hub::{Hub, Slot};
 use crate::listen;
 use crate::replicate::PrimaryStream;
 use crate::traffic::Traffic;
-use crate::version::VERSION_OF_TRACES;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_net::tls::{Expiry, PeerTls};
@@ -181,8 +180,7 @@ impl Peer {
         self.0.newest().map(|link| link.remote.clone())
     }
 
-    /// Whether requests can be sent. A connection in either direction will do, except that a release before 0.5.0
-    /// serves requests only on the connection that this node has opened.
+    /// Whether requests can be sent. A connection in either direction will do.
     pub fn can_request(&self) -> bool {
         self.0.for_requests().is_some()
     }
@@ -220,11 +218,8 @@ impl Peer {
     /// Forwards a client's request at most once. The error shows whether it was sent.
     ///
     /// Dropping the future, or reaching the deadline, cancels the request on the peer.
-    pub async fn forward(&self, mut request: Box<ForwardRequest>) -> Result<Outcome, CallError> {
+    pub async fn forward(&self, request: Box<ForwardRequest>) -> Result<Outcome, CallError> {
         let link = self.0.for_requests().ok_or(NotSent::NotConnected)?;
-        if link.remote.version < VERSION_OF_TRACES {
-            request.trace.clear();
-        }
         let client_side = link.client_side.get().ok_or(NotSent::NotConnected)?;
         client_side.caller.forward(request).await
     }

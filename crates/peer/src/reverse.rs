@@ -1,7 +1,7 @@
 //! Lets the accepting side of a connection forward requests and follow, so that one connection is enough for two nodes.
 //!
 //! In HTTP/2, only the dialing side can open a stream. So it opens one for the peer's calls, and always offers one more
-//! for replication. A release that lacks these streams resets them.
+//! for replication.
 
 use crate::error::{Lost, SendError};
 use crate::hub::Hub;

@@ -3,7 +3,7 @@
 use crate::error::{DialError, Lost};
 use crate::handler::{Handler, LocalNode, Remote};
 use crate::inbox::Inbox;
-use crate::version::Versions;
+use crate::version::{Versions, is_too_old};
 use netsy_api::ids::{Incarnation, NodeId, Session};
 use netsy_api::peer::{Hello, Refusal, SessionFrame, Welcome, refusal, session_frame};
 use netsy_net::{Identity, Role};
@@ -63,6 +63,10 @@ pub(crate) fn validate_hello(
     let incarnation = token(&hello.incarnation).map(Incarnation).ok_or_else(|| malformed("no incarnation"))?;
     let session = token(&hello.session).map(Session).ok_or_else(|| malformed("no session"))?;
 
+    // A dialer drops the text of a `Version` refusal.
+    if is_too_old(&hello.software) {
+        return Err(refuse(refusal::Kind::Cluster, too_old(&node_id, &hello.software), software));
+    }
     if hello.cluster_id != local.cluster_id {
         let text = format!(
             "{} belongs to cluster {:?}, and {node_id} to {}: one of them has the wrong configuration or address",
@@ -97,6 +101,11 @@ pub(crate) fn validate_hello(
     };
     let software = bounded(hello.software);
     Ok((Remote { node_id, incarnation, session, version, software, addr }, welcome))
+}
+
+fn too_old(node: &NodeId, software: &str) -> String {
+    let software = escaped(software);
+    format!("{node} runs {software}, and its peer's release needs 0.5.0 or later: stop {node} and upgrade it")
 }
 
 /// Checks that a peer's certificate is for the node ID that it claims.
@@ -136,6 +145,11 @@ pub(crate) fn validate_welcome(
                     stopping: false,
                     text: format!("the node there is {}, not {expected}", escaped(&welcome.node_id)),
                 });
+            }
+
+            if is_too_old(&welcome.software) {
+                let text = too_old(expected, &welcome.software);
+                return Err(DialError::Refused { address: address.to_owned(), stopping: false, text });
             }
 
             Ok(Remote {

@@ -3,13 +3,21 @@
 use std::fmt;
 
 /// The oldest version that this binary supports.
-pub const VERSION_MIN: u32 = 1;
+pub const VERSION_MIN: u32 = 2;
 /// The newest version that this binary supports.
 pub const VERSION_MAX: u32 = 2;
-/// The first version that sends large responses in parts.
-pub(crate) const VERSION_OF_PARTS: u32 = 2;
-/// The first version in which a forwarded request carries its trace context.
-pub(crate) const VERSION_OF_TRACES: u32 = 2;
+/// The major and the minor version of the oldest release that may be a peer.
+const RELEASE_MIN: (u64, u64) = (0, 5);
+
+/// Whether `software`, such as `netsy 0.4.0`, is a release that cannot run at this binary's feature level. Those releases
+/// speak the same protocol, and their handshake has no level.
+pub(crate) fn is_too_old(software: &str) -> bool {
+    let release = || {
+        let mut numbers = software.strip_prefix("netsy ")?.split('.');
+        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    };
+    release().is_some_and(|release| release < RELEASE_MIN)
+}
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +48,16 @@ impl fmt::Display for Versions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn releases_compare_by_their_numbers() {
+        for software in ["netsy 0.1.0", "netsy 0.2.0-dev", "netsy 0.4.9"] {
+            assert!(is_too_old(software), "{software}");
+        }
+        for software in ["netsy 0.5.0", "netsy 0.10.0", "netsy 1.0.0", "netsy 9", "another 0.1.0"] {
+            assert!(!is_too_old(software), "{software}");
+        }
+    }
 
     #[test]
     fn the_greatest_common_version_is_negotiated() {

@@ -8,6 +8,9 @@ use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 /// Milliseconds on a monotonic clock that counts suspended time. Only differences are meaningful.
 pub type Millis = u64;
 
+/// How long all must be well before the cluster counts as steady.
+pub const STEADY_AFTER: Millis = 40_000;
+
 /// The configuration that the protocol uses. It should be the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {

@@ -87,8 +87,18 @@ fn has_waited_out_leases(primary: &Primary, now: Millis, mutant: Option<Mutant>)
 impl Engine {
     /// Creates an engine from the stored state. The first outputs are available immediately.
     pub fn boot(now: Millis, boot: Boot) -> Self {
-        let Boot { start, stamps, delegation, initial_elections, keeps_vote, may_rest, log_end, unregistered, mutant } =
-            boot;
+        let Boot {
+            start,
+            stamps,
+            delegation,
+            initial_elections,
+            keeps_vote,
+            may_rest,
+            log_end,
+            unregistered,
+            steady_after,
+            mutant,
+        } = boot;
         let Start { cluster_id, me, address, settings, stored, seed, nodes } = start;
         let mut random = Random::new(seed);
         let reads = ReplicaReads::new(random.next() >> 1);
@@ -100,7 +110,7 @@ impl Engine {
             log: LocalLog::new(stored),
             disk: Disk::default(),
             store: StoreHealth::new(now),
-            steadiness: Steadiness::new(now),
+            steadiness: Steadiness::new(now, steady_after),
             manifest: ManifestView::new(now),
             nodes: Registry::new(now, &me, &address, nodes),
             failover: Failover::new(now),
@@ -154,7 +164,6 @@ impl Engine {
             Input::ListNodes => self.nodes.refresh_soon(self.now),
             Input::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
             Input::WithholdVote { node, withheld } => self.nodes.withhold_vote(node, withheld),
-            Input::Level2 { steady_after } => self.steadiness.after = Some(steady_after),
             Input::SetElections(elections) => self.on_set_elections(elections),
             Input::RewriteManifest => {
                 if let Some(primary) = &mut self.primary {

@@ -1,7 +1,7 @@
 //! The engine's start, its input and its output. See `docs/decisions/0006-protocol-engine.md`.
 
 use crate::command::Command;
-use crate::config::{Millis, Start};
+use crate::config::{Millis, STEADY_AFTER, Start};
 use crate::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::event::{CallId, Event, LocalSeq, StreamId};
 use crate::manifest::Manifest;
@@ -30,6 +30,8 @@ pub struct Boot {
     /// The boot counter of a process that has not registered (R11). Every store call must then fail until
     /// [`Input::Registered`].
     pub unregistered: Option<u64>,
+    /// How long all must be well before this node makes fewer requests to object storage.
+    pub steady_after: Millis,
     /// The rule that this engine breaks.
     pub mutant: Option<crate::mutant::Mutant>,
 }
@@ -45,6 +47,7 @@ impl From<Start> for Boot {
             may_rest: false,
             log_end: LogIndex(0),
             unregistered: None,
+            steady_after: STEADY_AFTER,
             mutant: None,
         }
     }
@@ -125,9 +128,6 @@ pub enum Input {
     /// Whether a Primary takes the vote of `node` even while it runs, and gives it none. The driver withholds the vote
     /// of a member that is being removed, or has been (R26).
     WithholdVote { node: NodeId, withheld: bool },
-    /// Every node has feature level 2. That allows leadership transfers without the Elector, and fewer requests to
-    /// object storage once all has been well for `steady_after`.
-    Level2 { steady_after: Millis },
     /// An operator changes who elects the Primary (R10).
     SetElections(Elections),
     /// A Primary is to write the manifest again under R10, so that the driver can update fields that the engine does not

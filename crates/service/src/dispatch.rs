@@ -259,7 +259,6 @@ impl Service {
             Request::OperatorMigrationBarrier(request) => Box::pin(migration::proxy::barrier(self, cx, request)).await,
             Request::OperatorRemoveNode(request) => operator::remove_node(self, cx, request).await,
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,
-            Request::OperatorPrefixes(_) => operator::prefixes(self, cx).await,
             Request::OperatorUsage(request) => Box::pin(operator::usage(self, cx, request)).await,
             Request::WritePlan(request) => Box::pin(kv::plan::write_plan(self, cx, request)).await,
             Request::OperatorTop(_) => Ok(operator::top(self)),

@@ -154,17 +154,6 @@ pub(crate) async fn recover(
     Ok(Body::of(&response))
 }
 
-/// The largest key prefixes on this node.
-pub(crate) async fn prefixes(service: &Service, cx: &RequestContext) -> Result<Body, Status> {
-    let largest = until(cx.deadline, timed_out, service.node.largest_prefixes()).await?;
-    let prefixes = largest.into_iter().map(|usage| wire::PrefixUsage {
-        prefix: usage.prefix.into(),
-        keys: usage.keys,
-        versions: usage.versions,
-    });
-    Ok(Body::of(&wire::PrefixesResponse { prefixes: prefixes.collect() }))
-}
-
 /// The prefixes with the most bytes on this node. The server's deadline applies only to the wait for an earlier scan; the
 /// client can cancel the call.
 pub(crate) async fn usage(service: &Service, cx: &RequestContext, request: wire::UsageRequest) -> Result<Body, Status> {

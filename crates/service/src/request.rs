@@ -95,7 +95,6 @@ requests! {
     OperatorSetCluster(operator::SetClusterRequest),
     OperatorRemoveNode(operator::RemoveNodeRequest),
     OperatorRecover(operator::RecoverRequest),
-    OperatorPrefixes(operator::PrefixesRequest),
     HealthCheck(health::HealthCheckRequest),
     OperatorElections(operator::ElectionsRequest),
     OperatorSetElections(operator::SetElectionsRequest),
@@ -152,7 +151,7 @@ impl Request {
     pub(crate) fn reads_data(&self) -> bool {
         match self {
             Self::Txn(txn) => netsy_mvcc::is_read_only(txn),
-            Self::OperatorPrefixes(_) | Self::OperatorUsage(_) => true,
+            Self::OperatorUsage(_) => true,
             other => {
                 matches!(other.rpc(), Rpc::Range | Rpc::LeaseTimeToLive | Rpc::LeaseLeases | Rpc::Hash | Rpc::HashKv)
             }

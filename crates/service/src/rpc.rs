@@ -118,7 +118,6 @@ rpcs! {
     OperatorSetCluster = "netsy.operator.Operator" / "SetCluster", Unary;
     OperatorRemoveNode = "netsy.operator.Operator" / "RemoveNode", Unary;
     OperatorRecover = "netsy.operator.Operator" / "Recover", Unary;
-    OperatorPrefixes = "netsy.operator.Operator" / "Prefixes", Unary;
     HealthCheck = "grpc.health.v1.Health" / "Check", Unary;
     HealthWatch = "grpc.health.v1.Health" / "Watch", ServerStream;
     OperatorElections = "netsy.operator.Operator" / "Elections", Unary;

@@ -215,31 +215,6 @@ pub mod operator_client {
                 .insert(GrpcMethod::new("netsy.operator.Operator", "Recover"));
             self.inner.unary(req, path, codec).await
         }
-        /// The key prefixes with the most keys on the responding node. Requires permission to read every key.
-        pub async fn prefixes(
-            &mut self,
-            request: impl tonic::IntoRequest<::netsy_api::operator::PrefixesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<::netsy_api::operator::PrefixesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/netsy.operator.Operator/Prefixes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("netsy.operator.Operator", "Prefixes"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Who elects the Primary, as the responding node sees it. Needs no Primary.
         pub async fn elections(
             &mut self,

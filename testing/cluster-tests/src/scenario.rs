@@ -89,20 +89,7 @@ pub enum Build {
     /// The one under test.
     #[default]
     Current,
-    /// The first release, at feature level 1. `scripts/build-released` builds the releases.
-    Bac25d6,
-    /// The second release, at feature level 2.
-    Af657fd,
-    /// The third release, at feature level 3.
-    #[serde(rename = "1c7a8929")]
-    Commit1c7a8929,
-    /// Version 0.3.0, at feature level 4.
-    #[serde(rename = "9b1246b1")]
-    Commit9b1246b1,
-    /// Version 0.4.0, at feature level 5.
-    #[serde(rename = "48ab0181")]
-    Commit48ab0181,
-    /// Version 0.5.0, at feature level 6.
+    /// Version 0.5.0, at feature level 6. `scripts/build-released` builds it.
     #[serde(rename = "8a1db2e4")]
     Commit8a1db2e4,
 }

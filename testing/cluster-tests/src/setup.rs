@@ -21,11 +21,6 @@ impl Programs {
     pub fn of(&self, build: Build) -> Result<&Path> {
         let commit = match build {
             Build::Current => return Ok(&self.netsy),
-            Build::Bac25d6 => "bac25d6",
-            Build::Af657fd => "af657fd",
-            Build::Commit1c7a8929 => "1c7a8929",
-            Build::Commit9b1246b1 => "9b1246b1",
-            Build::Commit48ab0181 => "48ab0181",
             Build::Commit8a1db2e4 => "8a1db2e4",
         };
         let release = self.released.iter().find(|path| path.to_string_lossy().ends_with(commit));

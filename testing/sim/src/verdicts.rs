@@ -7,7 +7,8 @@ use crate::run::{SETTLE_MAX, describe, wait_until};
 use crate::scenario::{DiskFate, Fault};
 use crate::world::{World, sleep};
 use netsy_history::{Op, Request};
-use netsy_service::cluster_status::{self, ClusterStatus};
+use netsy_node::report::ClusterStatus;
+use netsy_service::cluster_status;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,7 +91,7 @@ async fn status_of(process: &Process) -> Option<ClusterStatus> {
 impl Verdicts {
     fn can_stop(&self, world: &World, machine: usize) -> Result<(), String> {
         let node_id = world.machine(machine).node_id.clone();
-        self.status.can_stop(node_id.as_str(), self.age_max)
+        self.status.can_stop(node_id.as_str(), self.age_max).map_err(|refusal| refusal.to_string())
     }
 
     fn is_healthy(&self, world: &World, machine: usize) -> bool {
@@ -199,7 +200,7 @@ async fn expect_all_clear(world: &World) {
 async fn all_clear(world: &World) -> Result<(), String> {
     let verdicts = ask(world).await.ok_or("no node responds")?;
     let with_problems = |refusal| format!("{refusal} {:?}", verdicts.status.trouble);
-    verdicts.status.check(verdicts.age_max).map_err(with_problems)?;
+    verdicts.status.check(verdicts.age_max).map_err(|refusal| with_problems(refusal.to_string()))?;
 
     if world.scenario.nodes > 1 {
         for machine in 0..world.scenario.nodes {

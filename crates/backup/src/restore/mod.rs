@@ -16,13 +16,14 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, R
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::import::ImportRecord;
+use netsy_bucket::control::manifest::SCHEMA_VERSION;
 use netsy_bucket::control::manifest::{ClusterManifest, PrimaryId, TermRun};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyObject, KeyedBucket};
 use netsy_bucket::format::{ChunkMeta, LogPoint};
 use netsy_bucket::log::{Created, NewChunk, ObjectLog};
-use netsy_bucket::snapshot::{SnapshotOptions, SnapshotSpec, write_snapshot_with_schema};
+use netsy_bucket::snapshot::{SnapshotOptions, SnapshotSpec, write_snapshot};
 use netsy_objects::layout::PROBE_PREFIX;
 use netsy_objects::retry::{delete_all, list_all, retried};
 use netsy_objects::{Bucket, Version, layout};
@@ -37,7 +38,6 @@ const WRITER: &str = "restore";
 const TERM: Term = Term(1);
 /// There is no chunk 1, so the log alone is never taken for the whole state.
 const SEAL: ChunkSeq = ChunkSeq(2);
-const LEVEL: FeatureLevel = FeatureLevel::RECORDS;
 /// More than an interrupted probe leaves.
 const LISTED_MAX: usize = 1000;
 /// Leaves room for centuries of writes and bumps.
@@ -262,7 +262,7 @@ impl Target {
             };
 
             let point = source.pin(rewriter.state.at);
-            send(rewriter.first_rows(random_bytes()?)).await?;
+            send(rewriter.first_rows()).await?;
             let consume = async |batch: Batch| send(rewriter.key_rows(batch.into_rows())).await;
             scan(progress, async |output| source.scan(point, output).await, consume).await?;
             send(rewriter.last_rows()).await?;
@@ -275,9 +275,7 @@ impl Target {
 
         let rows = stream::poll_fn(|context| receiver.poll_recv(context));
         let options = SnapshotOptions::default();
-        let write = async {
-            Ok(write_snapshot_with_schema(&self.bucket, spec, rows, None, options, LEVEL.schema_version()).await?)
-        };
+        let write = async { Ok(write_snapshot(&self.bucket, spec, rows, None, options).await?) };
 
         let ((), snapshot) = tokio::try_join!(produce, write)?;
         Ok((covers, snapshot.manifest().rows_bytes()))
@@ -305,7 +303,7 @@ impl Target {
 
     fn manifest(&self, writer: PrimaryId) -> Result<ClusterManifest> {
         let mut manifest = ClusterManifest {
-            schema_version: LEVEL.schema_version(),
+            schema_version: SCHEMA_VERSION,
             cluster_id: self.settings.cluster_id.clone(),
             term: TERM,
             // So the first Primary waits for no read lease.
@@ -324,7 +322,7 @@ impl Target {
             extra: Default::default(),
         };
 
-        manifest.raise_feature_level(LEVEL);
+        manifest.raise_feature_level(FeatureLevel::MIN);
         if let Some(voters_elect) = self.voters_elect {
             manifest.set_restored_voters_elect(voters_elect);
         }

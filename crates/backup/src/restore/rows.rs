@@ -7,10 +7,10 @@ use crate::point::now;
 use crate::replica::Replica;
 use crate::state::State;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, UnixMillis};
-use netsy_api::log::{Mutation, Record, Row};
-use netsy_api::record::{AuthSettings, Migration};
+use netsy_api::log::{Mutation, Row};
+use netsy_api::record::Migration;
 use netsy_mvcc::ApplyError;
-use netsy_mvcc::auth::{SETTINGS, inline_grants};
+use netsy_mvcc::auth::auth_records;
 use prost::{DecodeError, Message};
 
 /// Why a source's rows cannot begin a cluster.
@@ -20,8 +20,6 @@ pub(super) enum Unrestorable {
     Migrating { state: &'static str },
     #[error("the migration record: {0}")]
     MigrationRecord(DecodeError),
-    #[error("auth settings: {0}")]
-    AuthSettings(DecodeError),
     #[error(transparent)]
     AuthRecord(Box<dyn std::error::Error + Send + Sync>),
     #[error("its history is inconsistent at revision {revision}: {error}")]
@@ -64,8 +62,8 @@ impl<'a> Rewriter<'a> {
         key_rows + (2 * state.leases.len() + state.records.len() + 1) as u64
     }
 
-    /// A new `token_key` keeps the tokens of a copy and its original apart.
-    pub(super) fn first_rows(&mut self, token_key: [u8; 32]) -> Result<Vec<Row>, Unrestorable> {
+    /// The leases, users and roles.
+    pub(super) fn first_rows(&mut self) -> Result<Vec<Row>, Unrestorable> {
         let migration = self.state.records.get(Migration::RECORD.as_bytes()).map(|value| Migration::decode(&value[..]));
         if let Some(migration) = migration.transpose().map_err(Unrestorable::MigrationRecord)?
             && migration.refusal().is_some()
@@ -81,18 +79,8 @@ impl<'a> Rewriter<'a> {
             }
         }
 
-        // The new cluster may be held at feature level 2.
-        let records = inline_grants(&self.state.records).map_err(|error| Unrestorable::AuthRecord(error.into()))?;
-        for (name, value) in &records {
-            let mut value = value.clone();
-            if name == SETTINGS.as_bytes() {
-                let settings = AuthSettings::decode(&value[..]).map_err(Unrestorable::AuthSettings)?;
-                if settings.enabled {
-                    value = AuthSettings { token_key: token_key.to_vec().into(), ..settings }.encode_to_vec();
-                }
-            }
-            mutations.push(Record { name, value: &value }.into());
-        }
+        let records = auth_records(&self.state.records).map_err(|error| Unrestorable::AuthRecord(error.into()))?;
+        mutations.extend(records.map(Mutation::from));
 
         let time = now();
         mutations.into_iter().map(|mutation| self.place(Revision(1), time, 0, mutation)).collect()

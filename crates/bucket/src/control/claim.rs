@@ -2,7 +2,7 @@
 
 use crate::control::extras;
 use crate::control::feature_level::FeatureLevel;
-use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, Nonce};
 use netsy_objects::bucket::{Bucket, BucketError, Version};
@@ -11,9 +11,6 @@ use netsy_objects::layout::PROBE_PREFIX;
 use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::retried;
 use serde::{Deserialize, Serialize};
-
-/// The lowest level at which a cluster can move.
-pub const LEVEL: FeatureLevel = FeatureLevel(6);
 
 /// More than the objects that interrupted probes leave behind.
 const LISTED_MAX: usize = 1_000;
@@ -60,7 +57,7 @@ pub enum ClaimError {
 impl Claim {
     /// `claim` must be random.
     pub fn new(cluster_id: &str, cluster_uid: ClusterUid, claim: Nonce) -> Self {
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), cluster_uid, claim }
+        Self { schema_version: SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), cluster_uid, claim }
     }
 
     /// The claim in `bucket`, if its `cluster.json` is one.
@@ -125,11 +122,11 @@ impl ClusterManifest {
 
     pub fn set_moved_here(&mut self, destination: &Destination) {
         extras::MOVED_HERE.set(&mut self.extra, destination);
-        self.raise_feature_level(LEVEL);
+        self.raise_feature_level(FeatureLevel::MIN);
     }
 
     pub fn set_moved_to(&mut self, destination: &Destination) {
         extras::MOVED_TO.set(&mut self.extra, destination);
-        self.raise_feature_level(LEVEL);
+        self.raise_feature_level(FeatureLevel::MIN);
     }
 }

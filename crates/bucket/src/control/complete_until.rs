@@ -19,7 +19,7 @@ pub struct CompleteUntil {
 }
 
 impl CompleteUntil {
-    /// Below this level, an Elector of an older release would keep the time without renewing it.
+    /// A cluster below this feature level did not renew the time.
     pub const LEVEL: FeatureLevel = FeatureLevel(3);
 
     /// The record among the additional fields of a lock.

@@ -8,7 +8,7 @@ const VOTERS: &str = "voters";
 const BUCKET: &str = "bucket";
 
 /// The lowest level at which the voters may elect.
-pub const LEVEL: FeatureLevel = FeatureLevel(3);
+pub(crate) const LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// Sets the field among a manifest's additional ones. It is left out where the Elector elects through the bucket.
 pub fn record(voters_elect: bool, fields: &mut Extra) {

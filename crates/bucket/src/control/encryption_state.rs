@@ -1,13 +1,9 @@
 //! The manifest's `encryption` field.
 
 use crate::control::extras;
-use crate::control::feature_level::FeatureLevel;
 use crate::control::manifest::{ClusterManifest, ManifestError};
 use netsy_objects::layout::KeyId;
 use serde::{Deserialize, Serialize};
-
-/// The lowest level at which objects may be encrypted.
-pub const LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// How an encrypted cluster writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +25,8 @@ impl ClusterManifest {
         self.encryption().is_none_or(|state| state.plaintext_remains)
     }
 
-    /// Also raises the feature level, so that no older binary starts.
+    /// Records how the cluster encrypts.
     pub fn set_encryption(&mut self, state: EncryptionState) {
-        self.raise_feature_level(LEVEL);
         extras::ENCRYPTION.set(&mut self.extra, &state);
     }
 

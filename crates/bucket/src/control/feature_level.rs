@@ -9,12 +9,12 @@
 //! | 5 | the member list, in the system records `member/…`; plans, whose entries span several revisions |
 //! | 6 | moves to another bucket |
 //!
+//! Nodes run at [`FeatureLevel::MIN`] or higher, and read what every level has stored.
+//!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
 use crate::control::extras;
-use crate::control::manifest::{
-    CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, ManifestError, Registration, SCHEMA_VERSION,
-};
+use crate::control::manifest::{ClusterManifest, ManifestError, Registration, SCHEMA_VERSION};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -24,23 +24,14 @@ pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
     /// The level of the first release, which records none.
-    pub const MIN: Self = Self(1);
+    pub const FIRST: Self = Self(1);
+    /// The lowest level at which a node runs. A cluster below it rises to it as soon as this binary leads.
+    pub const MIN: Self = Self(6);
     /// The highest level that this binary supports.
     pub const MAX: Self = Self(6);
 
-    /// The lowest level at which the log may hold system records.
-    pub const RECORDS: Self = Self(2);
-
-    /// The lowest level at which the log may hold a [revision bump](netsy_api::revision_bump).
-    pub const REVISION_BUMPS: Self = Self(2);
-
-    /// The `schema_version` of JSON objects written at this level.
-    pub fn schema_version(self) -> u32 {
-        if self > Self::MIN { CHECKSUMMED_SCHEMA_VERSION } else { SCHEMA_VERSION }
-    }
-
     fn checked(number: u32) -> Option<Self> {
-        Some(Self(number)).filter(|level| *level >= Self::MIN)
+        Some(Self(number)).filter(|level| *level >= Self::FIRST)
     }
 }
 
@@ -53,15 +44,15 @@ impl fmt::Display for FeatureLevel {
 impl ClusterManifest {
     /// The cluster's level.
     pub fn feature_level(&self) -> FeatureLevel {
-        extras::FEATURE_LEVEL.get(&self.extra).and_then(FeatureLevel::checked).unwrap_or(FeatureLevel::MIN)
+        extras::FEATURE_LEVEL.get(&self.extra).and_then(FeatureLevel::checked).unwrap_or(FeatureLevel::FIRST)
     }
 
-    /// Raises the level to at least `level`, and sets the matching `schema_version`.
+    /// Raises the level to at least `level`, which must be one with checksums.
     pub fn raise_feature_level(&mut self, level: FeatureLevel) {
         if level > self.feature_level() {
             extras::FEATURE_LEVEL.set(&mut self.extra, &level.0);
         }
-        self.schema_version = self.feature_level().schema_version();
+        self.schema_version = SCHEMA_VERSION;
     }
 
     pub(crate) fn check_feature_level(&self) -> Result<(), ManifestError> {
@@ -88,7 +79,7 @@ impl Registration {
     /// The highest level that the registered process accepts.
     pub fn feature_level_max(&self) -> FeatureLevel {
         let claim = extras::SUPPORTS.get(&self.extra).filter(|claim| claim.start == self.start());
-        claim.and_then(|claim| FeatureLevel::checked(claim.feature_level)).unwrap_or(FeatureLevel::MIN)
+        claim.and_then(|claim| FeatureLevel::checked(claim.feature_level)).unwrap_or(FeatureLevel::FIRST)
     }
 
     /// Records the highest level that this process accepts. The claim names its incarnation and boot counter, because

@@ -1,7 +1,7 @@
 //! The cluster's identity. `identity.json` decides it before there is a manifest, and `cluster.json` repeats it.
 
 use crate::control::extras;
-use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use netsy_api::ids::{ClusterUid, Nonce};
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +14,9 @@ pub struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    /// It has a checksum at every feature level, because older releases do not read it.
+    /// The object for the cluster with this identity.
     pub fn new(cluster_uid: ClusterUid) -> Self {
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_uid }
+        Self { schema_version: SCHEMA_VERSION, cluster_uid }
     }
 }
 

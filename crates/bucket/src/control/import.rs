@@ -1,7 +1,7 @@
 //! The objects through which members agree on importing etcd's data directories (docs/internals/file-format.md).
 
 use crate::control::extras;
-use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use netsy_api::ids::{Nonce, UnixMillis};
 use netsy_objects::layout::MemberId;
 use serde::{Deserialize, Serialize};
@@ -124,7 +124,7 @@ impl Span {
 impl ImportReport {
     /// `nonce` must be random.
     pub fn new(directory: DirectorySummary, nonce: Nonce) -> Self {
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, directory, nonce, seen: vec![], joined: None, digests: None }
+        Self { schema_version: SCHEMA_VERSION, directory, nonce, seen: vec![], joined: None, digests: None }
     }
 }
 
@@ -152,7 +152,7 @@ pub struct Archive {
 impl ImportLock {
     /// `nonce` must be random.
     pub fn new(holder: Option<MemberId>, nonce: Nonce, archive: Option<Archive>) -> Self {
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, holder, nonce, archive }
+        Self { schema_version: SCHEMA_VERSION, holder, nonce, archive }
     }
 }
 

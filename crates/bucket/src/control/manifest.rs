@@ -1,7 +1,7 @@
 //! The JSON objects: manifest (R1), elector lock, registrations and snapshot manifests.
 //!
 //! Objects that are written by compare-and-swap preserve unknown fields, so that an older node does not undo what a
-//! newer one wrote. A `schema_version` above [`CHECKSUMMED_SCHEMA_VERSION`] is rejected. A snapshot manifest is never
+//! newer one wrote. A `schema_version` above [`SCHEMA_VERSION`] is rejected. A snapshot manifest is never
 //! rewritten, and an unknown field in it is rejected, because it might change the meaning of the parts.
 
 use crate::read::ReadError;
@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The version of JSON objects at [feature level](crate::control::feature_level) 1.
-pub const SCHEMA_VERSION: u32 = 2;
-/// The version of JSON objects from feature level 2 on. It adds the field `checksum`.
-pub const CHECKSUMMED_SCHEMA_VERSION: u32 = 3;
+pub const FIRST_SCHEMA_VERSION: u32 = 2;
+/// The version of the JSON objects that are written. It adds the field `checksum`.
+pub const SCHEMA_VERSION: u32 = 3;
 const CHECKSUM_FIELD: &str = "checksum";
 /// The largest JSON object read, in bytes.
 pub const JSON_BYTES_MAX: usize = 64 << 20;
@@ -71,15 +71,15 @@ fn verified_fields(what: &str, bytes: &[u8]) -> Result<Option<serde_json::Value>
     }
     let bad = |error| unreadable(what, error);
     let Versioned { schema_version: version, checksum } = serde_json::from_slice(bytes).map_err(bad)?;
-    if !(SCHEMA_VERSION..=CHECKSUMMED_SCHEMA_VERSION).contains(&version) {
+    if !(FIRST_SCHEMA_VERSION..=SCHEMA_VERSION).contains(&version) {
         return Err(ManifestError::Unsupported(format!(
-            "{what} has schema_version {version}, this binary reads {SCHEMA_VERSION} and {CHECKSUMMED_SCHEMA_VERSION}: \
+            "{what} has schema_version {version}, this binary reads {FIRST_SCHEMA_VERSION} and {SCHEMA_VERSION}: \
              use a newer netsy"
         )));
     }
 
     // One flipped bit turns version 3 into 2, so a checksum is verified wherever there is one.
-    if version != CHECKSUMMED_SCHEMA_VERSION && checksum.is_none() {
+    if version != SCHEMA_VERSION && checksum.is_none() {
         return Ok(None);
     }
 
@@ -130,7 +130,7 @@ pub trait JsonObject: Serialize + DeserializeOwned {
         self.check()?;
         let bad = |e| ManifestError::Invalid(format!("{} cannot be written: {e}", Self::WHAT));
         let mut content = serde_json::to_value(self).map_err(bad)?;
-        if self.schema_version() >= CHECKSUMMED_SCHEMA_VERSION {
+        if self.schema_version() >= SCHEMA_VERSION {
             content[CHECKSUM_FIELD] = checksum_of(&content);
         }
         let mut bytes = serde_json::to_vec_pretty(&content).map_err(bad)?;
@@ -182,7 +182,7 @@ pub struct Recovered {
 /// `cluster.json`: the manifest (R1). Written by compare-and-swap only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterManifest {
-    /// [`SCHEMA_VERSION`] or [`CHECKSUMMED_SCHEMA_VERSION`].
+    /// [`FIRST_SCHEMA_VERSION`] or [`SCHEMA_VERSION`].
     pub schema_version: u32,
     /// The cluster's name.
     pub cluster_id: String,
@@ -285,7 +285,7 @@ impl JsonObject for ClusterManifest {
 /// `elector.json`: the elector's lock. Written by compare-and-swap only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ElectorLock {
-    /// [`SCHEMA_VERSION`] or [`CHECKSUMMED_SCHEMA_VERSION`].
+    /// [`FIRST_SCHEMA_VERSION`] or [`SCHEMA_VERSION`].
     pub schema_version: u32,
     /// The cluster's name.
     pub cluster_id: String,
@@ -319,7 +319,7 @@ impl JsonObject for ElectorLock {
 /// `nodes/{node_id}.json`: a registration. Written by compare-and-swap only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
-    /// [`SCHEMA_VERSION`] or [`CHECKSUMMED_SCHEMA_VERSION`].
+    /// [`FIRST_SCHEMA_VERSION`] or [`SCHEMA_VERSION`].
     pub schema_version: u32,
     /// The cluster's name.
     pub cluster_id: String,
@@ -398,7 +398,7 @@ pub struct SnapshotPart {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotManifest {
-    /// [`SCHEMA_VERSION`] or [`CHECKSUMMED_SCHEMA_VERSION`].
+    /// [`FIRST_SCHEMA_VERSION`] or [`SCHEMA_VERSION`].
     pub schema_version: u32,
     /// The cluster's name.
     pub cluster_id: String,

@@ -2,7 +2,7 @@
 //!
 //! Every release reads that object before it writes anything, and refuses one that is no manifest.
 
-use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use crate::control::replication::Replication;
 use crate::format::LogPoint;
 use crate::read::ReadError;
@@ -125,7 +125,7 @@ impl Placeholder {
     pub fn new(cluster_id: &str, nonce: Nonce, holds: Contents) -> Self {
         let cluster_id = cluster_id.to_owned();
         let details = BackupDetails::default();
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id, nonce, holds, details }
+        Self { schema_version: SCHEMA_VERSION, cluster_id, nonce, holds, details }
     }
 
     /// Why no cluster can run here.

@@ -28,7 +28,7 @@ impl ClusterManifest {
         }
     }
 
-    /// The elections that a restore has left to the first Primary, because its manifest's feature level is too low.
+    /// The elections that a restore has left to the first Primary, whose own settings take precedence.
     pub fn restored_voters_elect(&self) -> Option<bool> {
         extras::RESTORED_VOTERS_ELECT.get(&self.extra)
     }

@@ -17,7 +17,7 @@ pub(super) const WRAPPINGS_MAX: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyObject {
-    /// [`CHECKSUMMED_SCHEMA_VERSION`](crate::control::manifest::CHECKSUMMED_SCHEMA_VERSION).
+    /// [`SCHEMA_VERSION`](crate::control::manifest::SCHEMA_VERSION).
     pub schema_version: u32,
     /// The data key's ID.
     pub id: KeyId,

@@ -6,7 +6,7 @@ use super::manage::{self, Others};
 use super::wrapping::{self, InvalidKeyName, WrappingKey};
 use super::{KeyObject, Wrapping};
 use crate::control::encryption_state::EncryptionState;
-use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, JsonObject};
+use crate::control::manifest::{JsonObject, SCHEMA_VERSION};
 use crate::format::DataKey;
 use crate::format::encrypted::Protection;
 use bytes::Bytes;
@@ -273,7 +273,7 @@ impl Keyring {
         let key = generate()?;
         let created_at = UnixMillis(netsy_runtime::unix_time().as_millis() as i64);
         let wrappings = self.settings.wrap(&key).await?;
-        let object = KeyObject { schema_version: CHECKSUMMED_SCHEMA_VERSION, id: key.id(), created_at, wrappings };
+        let object = KeyObject { schema_version: SCHEMA_VERSION, id: key.id(), created_at, wrappings };
         self.remember(key, object.clone());
         Ok(object)
     }

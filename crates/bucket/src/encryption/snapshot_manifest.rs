@@ -4,7 +4,7 @@
 //! authenticates the readable copy.
 
 use super::keyring::{check_plaintext_allowed, key_by_id};
-use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, JsonObject, ManifestError, SnapshotManifest};
+use crate::control::manifest::{JsonObject, ManifestError, SCHEMA_VERSION, SnapshotManifest};
 use crate::encryption::KeyedBucket;
 use crate::format::{DataKey, crc, stream};
 use crate::read::{ReadError, get};
@@ -49,7 +49,7 @@ impl EncryptedSnapshotManifest {
         stream::encrypt(key.content(), &associated(&snapshot)?, &crcs, &mut encrypted)
             .map_err(|error| ManifestError::Invalid(error.to_string()))?;
         let rows_crcs = BASE64_STANDARD.encode(encrypted);
-        Ok(Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, key_id: key.id(), snapshot, rows_crcs })
+        Ok(Self { schema_version: SCHEMA_VERSION, key_id: key.id(), snapshot, rows_crcs })
     }
 
     /// The whole manifest.

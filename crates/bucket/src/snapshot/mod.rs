@@ -36,7 +36,7 @@ pub use check::{CheckedSnapshot, NotChecked, check_snapshot};
 pub use cut::{PART_BYTES_MAX, PART_BYTES_TARGET};
 pub(crate) use load::first_readable;
 pub use load::{list_snapshots, load_snapshot, load_snapshot_backwards, newest_snapshot, read_snapshot_manifest};
-pub use write::{SnapshotOptions, SnapshotSpec, WriteError, write_snapshot, write_snapshot_with_schema};
+pub use write::{SnapshotOptions, SnapshotSpec, WriteError, write_snapshot};
 
 use crate::control::manifest::SnapshotManifest;
 use crate::format::LogPoint;

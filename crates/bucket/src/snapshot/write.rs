@@ -111,18 +111,6 @@ pub async fn write_snapshot(
     known: Option<&CheckedSnapshot>,
     options: SnapshotOptions,
 ) -> Result<CheckedSnapshot, WriteError> {
-    write_snapshot_with_schema(bucket, spec, rows, known, options, SCHEMA_VERSION).await
-}
-
-/// Like [`write_snapshot`], with the manifest in `schema_version`.
-pub async fn write_snapshot_with_schema(
-    bucket: &KeyedBucket,
-    spec: SnapshotSpec,
-    rows: impl Stream<Item = Result<Vec<Row>, impl Display>> + Send,
-    known: Option<&CheckedSnapshot>,
-    options: SnapshotOptions,
-    schema_version: u32,
-) -> Result<CheckedSnapshot, WriteError> {
     let index = spec.covers.last_index;
     let base = find_base(bucket, &spec, known).await?;
     let key = key_to_write(bucket, &layout::snapshot_manifest(index)).await?;
@@ -137,7 +125,7 @@ pub async fn write_snapshot_with_schema(
     let parts = writer.finish().await?;
     netsy_runtime::hold::point("snapshot.parts-written").await;
 
-    let manifest = SnapshotManifest { schema_version, ..manifest_of(&spec, base.as_ref(), parts) };
+    let manifest = manifest_of(&spec, base.as_ref(), parts);
     create_manifest(bucket, &manifest, key.as_deref()).await?;
 
     let checked = check_written(bucket, &manifest, base.as_ref()).await?;

@@ -1,23 +1,17 @@
 //! Evaluates changes to users and roles into system records.
 
-use super::records::{RecordFormat, Records, role_record};
+use super::records::{Records, role_record};
 use super::state::SETTINGS;
-use super::{AuthError, AuthState, Caller, ROOT};
-use crate::request::Evaluated;
-use crate::store::Store;
+use super::{AuthError, AuthState, ROOT};
 use bytes::Bytes;
 use netsy_api::authpb::Permission;
-use netsy_api::ids::{Term, UnixMillis};
 use netsy_api::record::{AuthSettings, Role, User};
 use prost::Message;
 
 /// A change to the auth state. Passwords are already hashed.
 #[derive(Clone, PartialEq)]
 pub enum AuthChange {
-    /// `token_key` must be random.
-    Enable {
-        token_key: Bytes,
-    },
+    Enable,
     Disable,
     /// Without a hash, the user can only authenticate by certificate.
     AddUser {
@@ -57,35 +51,22 @@ pub enum AuthChange {
     },
 }
 
-impl Store {
-    /// Like [`evaluate`](Self::evaluate), for an auth change. Its outcome is that of an empty transaction.
-    pub fn evaluate_auth(
-        &mut self,
-        term: Term,
-        now: UnixMillis,
-        caller: &Caller,
-        change: &AuthChange,
-    ) -> Result<Evaluated, AuthError> {
-        self.evaluate_auth_as(term, now, caller, change, RecordFormat::Inline)
-    }
-}
-
 impl AuthState {
-    pub(crate) fn records_for(&self, change: &AuthChange, format: RecordFormat) -> Result<Records, AuthError> {
+    pub(crate) fn records_for(&self, change: &AuthChange) -> Result<Records, AuthError> {
         let revision = self.revision() + 1;
         let mut settings = AuthSettings { revision, ..self.settings.clone() };
         let protect_root = |is_root: bool| ensure(!(is_root && self.is_enabled()), AuthError::InvalidManagement);
-        let set_user = |name: &str, user: &User| self.user_records(name, Some(user), format);
+        let set_user = |name: &str, user: &User| self.user_records(name, Some(user));
 
         let mut records = match change {
-            AuthChange::Enable { .. } if self.is_enabled() => return Ok(vec![]),
+            AuthChange::Enable if self.is_enabled() => return Ok(vec![]),
             AuthChange::Disable if !self.is_enabled() => return Ok(vec![]),
-            AuthChange::Enable { token_key } => {
+            AuthChange::Enable => {
                 let root = self.user(ROOT).map_err(|_| AuthError::RootUserMissing)?;
                 ensure(root.roles.iter().any(|role| role == ROOT), AuthError::RootRoleMissing)?;
                 let revision = self.revision();
-                let token_key = token_key.clone();
-                settings = AuthSettings { enabled: true, revision, enabled_revision: revision, token_key };
+                settings =
+                    AuthSettings { enabled: true, revision, enabled_revision: revision, ..AuthSettings::default() };
                 vec![]
             }
             AuthChange::Disable => {
@@ -106,7 +87,7 @@ impl AuthState {
             AuthChange::DeleteUser { name } => {
                 protect_root(name == ROOT)?;
                 self.user(name)?;
-                self.user_records(name, None, format)
+                self.user_records(name, None)
             }
             AuthChange::SetPassword { name, password_hash } => {
                 let user = self.user(name)?.clone();
@@ -144,13 +125,13 @@ impl AuthState {
                 ensure(!key.is_empty() && has_keys, AuthError::InvalidManagement)?;
                 let role = self.role(name)?;
                 let replaced: Vec<_> = offsets_of(role.permissions(), key, range_end).collect();
-                role.change_records(name, &replaced, Some(permission), revision, format)
+                role.change_records(name, &replaced, Some(permission), revision)
             }
             AuthChange::RevokePermission { role: name, key, range_end } => {
                 let role = self.role(name)?;
                 let at =
                     offsets_of(role.permissions(), key, range_end).next().ok_or(AuthError::PermissionNotGranted)?;
-                role.change_records(name, &[at], None, revision, format)
+                role.change_records(name, &[at], None, revision)
             }
         };
 

@@ -39,10 +39,4 @@ pub enum AuthError {
     InvalidToken,
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
-    /// Some node may still run a release that cannot read system records.
-    #[error(
-        "netsy: users and roles need feature level 2, and the cluster is at level 1: upgrade every node and unset \
-         NETSY_FEATURE_LEVEL_MAX, or its flag"
-    )]
-    FeatureLevel,
 }

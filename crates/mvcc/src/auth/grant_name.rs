@@ -8,8 +8,8 @@
 //! Users and roles may have any character in their names, including `/`. A permission is named by a number and not by its
 //! range, because a role that was imported from etcd can have several permissions for one range.
 
-const PERMISSION_PREFIX: &str = "role_permission/";
-const USER_ROLE_PREFIX: &str = "user_role/";
+pub(super) const PERMISSION_PREFIX: &str = "role_permission/";
+pub(super) const USER_ROLE_PREFIX: &str = "user_role/";
 
 /// The value of a `user_role/` record. An empty one would delete the record.
 pub(super) const USER_ROLE_VALUE: &[u8] = &[1];

@@ -14,7 +14,7 @@ mod state;
 pub use access::Caller;
 pub use change::AuthChange;
 pub use error::AuthError;
-pub use records::{RecordFormat, inline_grants};
+pub use records::auth_records;
 pub use role::Role;
 pub use state::{AuthState, ROLE_PREFIX, SETTINGS, USER_PREFIX};
 

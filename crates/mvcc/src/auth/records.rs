@@ -1,4 +1,7 @@
 //! Builds the system records that store a change to a user or a role.
+//!
+//! Each grant is a record. Imports and feature level 2 store grants inline, inside the user's or role's record. The next
+//! change of that user or role converts them.
 
 use super::state::{ROLE_PREFIX, SETTINGS, USER_PREFIX};
 use super::{AuthState, Role, grant_name};
@@ -13,37 +16,29 @@ use std::collections::BTreeMap;
 /// Names and values of the records to write.
 pub(crate) type Records = Vec<(String, Vec<u8>)>;
 
-/// How grants are stored. A user or role that has grant records keeps that format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordFormat {
-    /// Inside the user's or role's record, which every change writes again. Feature level 2.
-    Inline,
-    /// In a record each. A user or role with inline grants is converted by its next change. Feature level 3.
-    PerGrant,
+/// The records of the users, the roles and the settings among live `records`, in an order in which they can be loaded.
+/// Fails if any of the records is invalid.
+pub fn auth_records(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<impl Iterator<Item = Record<'_>>, RecordError> {
+    // In the order of their names, roles precede their permissions.
+    let records = records.iter().map(|(name, value)| Record { name, value });
+
+    let mut loaded = SystemRecords::default();
+    for record in records.clone() {
+        loaded.apply(record, Position(0))?;
+    }
+    Ok(records.filter(|record| is_auth_record(record.name)))
 }
 
-/// Converts live records, by name, to [`RecordFormat::Inline`], which a cluster at feature level 2 can read.
-pub fn inline_grants(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, RecordError> {
-    let mut all = SystemRecords::default();
-    // In the order of their names, roles precede their permissions.
-    for (name, value) in records {
-        all.apply(Record { name, value }, Position(0))?;
-    }
-    let state = all.auth;
-    let settings = records.get(SETTINGS.as_bytes()).map(|value| (SETTINGS.to_owned(), value.clone()));
-    let users = state.users.iter().map(|(name, user)| (format!("{USER_PREFIX}{name}"), user.encode_to_vec()));
-    let roles = state.roles.iter().map(|(name, role)| role_record(name, Some(&role.record)));
-    Ok(settings.into_iter().chain(users).chain(roles).map(|(name, value)| (name.into_bytes(), value)).collect())
+fn is_auth_record(name: &[u8]) -> bool {
+    let prefixes = [USER_PREFIX, ROLE_PREFIX, grant_name::USER_ROLE_PREFIX, grant_name::PERMISSION_PREFIX];
+    name == SETTINGS.as_bytes() || prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 impl AuthState {
     /// The records that set the user `name` to `new`, or delete it.
-    pub(super) fn user_records(&self, name: &str, new: Option<&User>, format: RecordFormat) -> Records {
+    pub(super) fn user_records(&self, name: &str, new: Option<&User>) -> Records {
         let own_record = |user: Option<&User>| (format!("{USER_PREFIX}{name}"), encode(user));
         let has_grant_records = self.recorded_roles(name).next().is_some();
-        if format == RecordFormat::Inline && !has_grant_records {
-            return vec![own_record(new)];
-        }
 
         let old = self.user(name).ok();
         let recorded = match old {
@@ -76,7 +71,6 @@ impl Role {
         removed: &[usize],
         added: Option<&Permission>,
         revision: u64,
-        format: RecordFormat,
     ) -> Records {
         let create_revision = self.record.create_revision;
         let grant = |number, permission: &Permission| {
@@ -84,7 +78,7 @@ impl Role {
             (grant_name::permission(name, number), value.encode_to_vec())
         };
 
-        if !self.numbers.is_empty() || (format == RecordFormat::PerGrant && self.permissions().is_empty()) {
+        if !self.numbers.is_empty() || self.permissions().is_empty() {
             let next = self.numbers.iter().max().map_or(0, |last| last.saturating_add(1));
             let removed = removed.iter().filter_map(|&at| self.numbers.get(at));
             let removed = removed.map(|&number| (grant_name::permission(name, number), vec![]));
@@ -97,14 +91,10 @@ impl Role {
             permissions.insert(permissions.partition_point(|other| other.key <= added.key), added.clone());
         }
 
-        match format {
-            RecordFormat::Inline => vec![role_record(name, Some(&record::Role { create_revision, permissions }))],
-            RecordFormat::PerGrant => {
-                let own = role_record(name, Some(&record::Role { create_revision, permissions: vec![] }));
-                let grants = (0..).zip(&permissions).map(|(number, permission)| grant(number, permission));
-                std::iter::once(own).chain(grants).collect()
-            }
-        }
+        // The role's own record has inline grants, which are converted.
+        let own = role_record(name, Some(&record::Role { create_revision, permissions: vec![] }));
+        let grants = (0..).zip(&permissions).map(|(number, permission)| grant(number, permission));
+        std::iter::once(own).chain(grants).collect()
     }
 
     /// The records that delete the role. Its own comes last: rows are deleted in this order, and a permission without its

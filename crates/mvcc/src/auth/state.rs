@@ -58,11 +58,6 @@ impl AuthState {
         self.settings.revision
     }
 
-    /// The key that signs simple tokens while a member is below feature level 3. Empty while authentication is disabled.
-    pub fn token_key(&self) -> &[u8] {
-        &self.settings.token_key
-    }
-
     /// Fails with [`AuthError::UserNotFound`].
     pub fn user(&self, name: &str) -> Result<&User, AuthError> {
         self.users.get(name).map(Arc::as_ref).ok_or(AuthError::UserNotFound)

@@ -3,7 +3,7 @@
 use super::node_client::NodeArgs;
 use crate::input::node_name;
 use netsy_api::operator::ClusterView;
-use netsy_service::cluster_status::{ClusterStatus, Node};
+use netsy_node::report::{ClusterStatus, Node};
 use serde_json::Value;
 use std::time::Duration;
 

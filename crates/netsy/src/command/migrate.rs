@@ -135,7 +135,7 @@ fn check(node: &NodeArgs, start: Option<Cutover>, wants_warnings: bool) -> anyho
     node.call("CheckCutover", &CheckCutoverRequest { start, wants_warnings })
 }
 
-/// A node of an older release cannot be asked, which must not prevent its cutover.
+/// A check that fails must not prevent the cutover.
 fn warn(node: &NodeArgs) {
     let warnings = match check(node, None, true) {
         Ok(checked) => checked.warnings,

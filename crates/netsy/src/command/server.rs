@@ -66,7 +66,7 @@ pub struct ServerArgs {
         env = "NETSY_FEATURE_LEVEL_MAX",
         value_name = "N",
         default_value_t = FeatureLevel::MAX.0,
-        value_parser = clap::value_parser!(u32).range(i64::from(FeatureLevel::MIN.0)..=i64::from(FeatureLevel::MAX.0))
+        value_parser = clap::value_parser!(u32).range(i64::from(FeatureLevel::FIRST.0)..=i64::from(FeatureLevel::MAX.0))
     )]
     feature_level_max: u32,
     /// Resume the cluster with this identity from its bucket, although its nodes trusted another CA.

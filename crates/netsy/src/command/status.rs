@@ -2,14 +2,13 @@
 
 use super::member_names::MemberNames;
 use super::node_client::NodeArgs;
-use super::node_connection::CallError;
-use super::status_text::{findings, format_status, prefixes_by_keys, restorable};
+use super::status_text::{findings, format_status, restorable};
 use super::terminal::say;
 use super::usage;
 use anyhow::{Context, bail};
 use clap::Args;
-use netsy_api::operator::{PrefixesRequest, PrefixesResponse, UsageRequest, UsageResponse};
-use netsy_service::cluster_status::ClusterStatus;
+use netsy_api::operator::{UsageRequest, UsageResponse};
+use netsy_node::report::ClusterStatus;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -89,15 +88,8 @@ fn with_member_names(status: &ClusterStatus) -> ClusterStatus {
 async fn largest_prefixes(node: &NodeArgs) -> String {
     let fetch = async {
         let node = node.connect().await?;
-        let listed = match node.call::<UsageResponse>(usage::PATH, &UsageRequest::default()).await {
-            Ok(response) => usage::prefix_table(&response),
-            Err(error) if CallError::is_unimplemented(&error) => {
-                let path = "/netsy.operator.Operator/Prefixes";
-                prefixes_by_keys(&node.call::<PrefixesResponse>(path, &PrefixesRequest {}).await?)
-            }
-            Err(error) => return Err(error),
-        };
-        anyhow::Ok(listed)
+        let response = node.call::<UsageResponse>(usage::PATH, &UsageRequest::default()).await?;
+        anyhow::Ok(usage::prefix_table(&response))
     };
     fetch.await.unwrap_or_else(|error| {
         format!("  unavailable (needs the client port and permission to read every key): {error:#}\n")
@@ -112,7 +104,7 @@ async fn check(args: &StatusArgs) -> anyhow::Result<()> {
         say(&findings(&with_member_names(&status)))?;
     }
 
-    status.check(age_max).map_err(anyhow::Error::msg)?;
+    status.check(age_max)?;
     if args.json { Ok(()) } else { say(&format!("no problems; restorable {}\n", restorable(&status.bucket))) }
 }
 
@@ -125,7 +117,7 @@ async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
     }
 
     let id = MemberNames::of(&status).id(name);
-    status.can_stop(&id, age_max).map_err(anyhow::Error::msg)?;
+    status.can_stop(&id, age_max)?;
     if args.json { Ok(()) } else { say(&format!("{name} can be stopped\n")) }
 }
 
@@ -141,12 +133,8 @@ async fn await_evidence(node: &NodeArgs, question: Question) -> anyhow::Result<E
 
     loop {
         let age_max = began.elapsed();
-        let mut json = fetch_json(node).await?;
-        let mut status = decode(&json)?;
-        if question == Question::CanStop {
-            ask_unreported_voters(node, &mut status).await;
-            status.update_json(&mut json);
-        }
+        let json = fetch_json(node).await?;
+        let status = ClusterStatus::from_json(&json)?;
 
         let is_pending = match question {
             Question::Check => status.lacks_only_bucket_verdict(),
@@ -160,20 +148,8 @@ async fn await_evidence(node: &NodeArgs, question: Question) -> anyhow::Result<E
     }
 }
 
-/// Requests the status of each voter that makes no report to other nodes, and judges the voter by it.
-async fn ask_unreported_voters(node: &NodeArgs, status: &mut ClusterStatus) {
-    for (id, client_urls) in status.unreported() {
-        let own = fetch(&node.for_member(&client_urls)).await;
-        status.add_own_status(&id, own.map_err(|error| format!("{error:#}")));
-    }
-}
-
 async fn fetch(node: &NodeArgs) -> anyhow::Result<ClusterStatus> {
-    decode(&fetch_json(node).await?)
-}
-
-fn decode(json: &Value) -> anyhow::Result<ClusterStatus> {
-    ClusterStatus::from_json(json).map_err(anyhow::Error::msg)
+    Ok(ClusterStatus::from_json(&fetch_json(node).await?)?)
 }
 
 pub(super) async fn fetch_json(node: &NodeArgs) -> anyhow::Result<Value> {
@@ -188,5 +164,5 @@ pub(super) async fn fetch_json(node: &NodeArgs) -> anyhow::Result<Value> {
     {
         return Ok(status);
     }
-    bail!("node at {endpoint} returned {code} instead of its status: is it netsy, and not of an older release?")
+    bail!("node at {endpoint} returned {code} instead of its status: is it netsy?")
 }

@@ -1,14 +1,12 @@
 //! A status as text for a terminal.
 
-use super::output::escaped;
 use super::terminal::format_time;
 use super::usage;
 use bytesize::ByteSize;
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
-use netsy_api::operator::PrefixesResponse;
 use netsy_api::printable;
-use netsy_service::cluster_status::{Bucket, Cluster, ClusterStatus, Database, Election, Node, Snapshot, Writes};
+use netsy_node::report::{Bucket, Cluster, ClusterStatus, Database, Election, Node, Snapshot, Writes};
 
 const UNKNOWN: &str = "unknown";
 /// With more departed nodes, the table only counts them.
@@ -25,10 +23,9 @@ pub(super) fn format_status(before: &ClusterStatus, now: &ClusterStatus) -> Stri
     out.push_str(&slow_nodes(now));
     out.push_str(&format!("\n{}", node_table(now)));
 
-    let database = now.database.as_ref();
     let facts = [
-        ("database", database.map_or_else(unknown, size)),
-        ("contents", database.map_or_else(unknown, contents)),
+        ("database", size(&now.database)),
+        ("contents", contents(&now.database)),
         ("writes", writes(before, now)),
         ("bucket", bucket(&now.bucket)),
         ("restorable", restorable(&now.bucket)),
@@ -62,14 +59,12 @@ fn summary(status: &ClusterStatus) -> String {
     }
     out.push_str(&tolerance(cluster));
 
-    if cluster.elections.as_deref() == Some("voters") {
+    if cluster.elections == "voters" {
         let needs = if cluster.elects_without_bucket { "without the bucket" } else { "but need the bucket at present" };
         out.push_str(&format!("the voters elect the Primary, {needs}\n"));
     }
-    if let Some(electorate) = &cluster.electorate
-        && let Some(why) = &electorate.why
-    {
-        let who = if electorate.who == "elector" { "only the Elector" } else { "nobody" };
+    if let Some(why) = &cluster.electorate.why {
+        let who = if cluster.electorate.who == "elector" { "only the Elector" } else { "nobody" };
         out.push_str(&format!("{who} may elect now: {why}\n"));
     }
 
@@ -84,9 +79,9 @@ fn summary(status: &ClusterStatus) -> String {
     out
 }
 
-/// What the cluster can still survive, as a line. Empty for a node of an earlier release.
+/// What the cluster can still survive, as a line.
 fn tolerance(cluster: &Cluster) -> String {
-    let Some(healthy) = cluster.healthy_voters else { return String::new() };
+    let healthy = cluster.healthy_voters;
     let spare = match cluster.spare_voters {
         0 => "the cluster can spare none".to_owned(),
         spare => format!("the cluster survives the loss of {spare}"),
@@ -254,7 +249,7 @@ pub(super) fn restorable(bucket: &Bucket) -> String {
         Some(time) => format!("revision {} ({})", range.from_revision, format_time(time)),
         None => "the start of the log".to_owned(),
     };
-    let age = bucket.verdict.as_ref().and_then(|verdict| verdict.checked_seconds_ago);
+    let age = bucket.verdict.checked_seconds_ago;
     let checked = age.map(|ago| format!(", checked {} ago", seconds(ago))).unwrap_or_default();
     format!("from {from} to revision {}{checked}", range.to_revision)
 }
@@ -294,15 +289,6 @@ fn snapshot_row(snapshot: &Snapshot) -> Vec<String> {
     ]
 }
 
-/// What a node of an earlier release reports. Keys are arbitrary bytes, so they are escaped for the terminal.
-pub(super) fn prefixes_by_keys(response: &PrefixesResponse) -> String {
-    let mut rows = vec![["  KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).to_vec()];
-    for size in &response.prefixes {
-        rows.push(vec![format!("  {}", size.keys), size.versions.to_string(), escaped(&size.prefix)]);
-    }
-    format!("  by keys, because this node's release does not measure bytes\n{}", aligned(rows))
-}
-
 fn unknown() -> String {
     UNKNOWN.to_owned()
 }
@@ -336,11 +322,9 @@ pub(super) fn aligned(rows: Vec<Vec<String>>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_api::operator::PrefixUsage;
-    use netsy_service::cluster_status::{SlowNode, Verdict};
+    use netsy_node::report::{SlowNode, Verdict};
     use serde_json::{Value, json};
 
-    /// It has only the fields of release 0.2.
     fn status(up_ms: u64, entries: u64, answered: u64) -> ClusterStatus {
         let nodes = json!([
             { "name": "n1", "primary": true, "elector": false, "voter": true, "voter_lost": false, "connected": true,
@@ -374,7 +358,23 @@ mod tests {
             "database": { "size_bytes": 3 << 20, "in_use_bytes": 2 << 20, "quota_bytes": 8 << 20, "compact_revision": 4,
                           "keys": 5, "leases": 1, "watches": 2 },
         });
-        ClusterStatus::from_json(&received).unwrap()
+        let mut status = json!(ClusterStatus::default());
+        status["nodes"] = json!([Node::default(), Node::default(), Node::default()]);
+        fill(&mut status, &received);
+        ClusterStatus::from_json(&status).unwrap()
+    }
+
+    /// Sets the fields of `status` that are `given`.
+    fn fill(status: &mut Value, given: &Value) {
+        match (status, given) {
+            (Value::Object(fields), Value::Object(given)) => {
+                given.iter().for_each(|(name, value)| fill(&mut fields[name], value));
+            }
+            (Value::Array(items), Value::Array(given)) if !items.is_empty() => {
+                items.iter_mut().zip(given).for_each(|(item, value)| fill(item, value));
+            }
+            (status, given) => status.clone_from(given),
+        }
     }
 
     #[test]
@@ -432,16 +432,6 @@ mod tests {
         assert_eq!(line(json!({ "who": "elector", "why": "a" })).as_deref(), Some("only the Elector may elect now: a"));
         assert_eq!(line(json!({ "who": "nobody", "why": "b" })).as_deref(), Some("nobody may elect now: b"));
         assert_eq!(line(json!({ "who": "voters", "why": null })), None);
-        assert_eq!(line(Value::Null), None, "a node of an earlier release");
-    }
-
-    #[test]
-    fn a_node_of_the_first_release_reports_no_database() {
-        let mut old = status(1_000, 100, 50);
-        old.database = None;
-        old.bucket.restorable = None;
-        let shown = format_status(&old, &old);
-        assert!(shown.contains("database    unknown\ncontents    unknown\n") && shown.contains("restorable  unknown"));
     }
 
     #[test]
@@ -449,9 +439,9 @@ mod tests {
         let mut bucket = status(1_000, 100, 50).bucket;
         let verdict =
             |state: &str| Verdict { state: state.to_owned(), checked_seconds_ago: Some(12.0), primary_too_old: false };
-        bucket.verdict = Some(verdict("restorable"));
+        bucket.verdict = verdict("restorable");
         assert!(restorable(&bucket).ends_with("to revision 6, checked 12.0 s ago"));
-        bucket.verdict = Some(verdict("unrestorable"));
+        bucket.verdict = verdict("unrestorable");
         assert!(restorable(&bucket).starts_with("no: "));
     }
 
@@ -464,22 +454,9 @@ mod tests {
     #[test]
     fn a_slow_node_is_named_with_its_reason() {
         let mut status = status(1_000, 100, 50);
-        assert_eq!(slow_nodes(&status), "", "an earlier release reports none");
+        assert_eq!(slow_nodes(&status), "");
 
         status.slow.push(SlowNode { node: "n2".to_owned(), why: "its disk\u{1b}".to_owned() });
         assert_eq!(slow_nodes(&status), "\nSLOW: node n2: its disk\\u{1b}\n");
-    }
-
-    #[test]
-    fn prefixes_cannot_control_the_terminal() {
-        let usage = PrefixUsage { prefix: b"\x1b[2J\n\xff/"[..].into(), keys: 3, versions: 12 };
-        let shown = prefixes_by_keys(&PrefixesResponse { prefixes: vec![usage] });
-        assert!(shown.ends_with("\n  KEYS  VERSIONS  PREFIX\n  3     12        \\u{1b}[2J\\n\\xff/\n"), "{shown}");
-    }
-
-    #[test]
-    fn prefixes_in_utf8_stay_readable() {
-        let usage = PrefixUsage { prefix: "/données/".as_bytes().into(), keys: 1, versions: 1 };
-        assert!(prefixes_by_keys(&PrefixesResponse { prefixes: vec![usage] }).ends_with("  /données/\n"));
     }
 }

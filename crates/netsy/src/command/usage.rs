@@ -10,7 +10,7 @@ use super::terminal::say;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use netsy_api::operator::{PrefixSize, UsageRequest, UsageResponse};
-use netsy_service::cluster_status::ClusterStatus;
+use netsy_node::report::ClusterStatus;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub fn run(args: &UsageArgs) -> anyhow::Result<()> {
 
 /// Formats the quotas by prefix. Empty without quotas.
 pub(super) fn quota_table(status: &ClusterStatus) -> String {
-    let quotas = status.database.as_ref().and_then(|database| database.prefix_quotas.as_deref()).unwrap_or_default();
+    let quotas = status.database.prefix_quotas.as_deref().unwrap_or_default();
     if quotas.is_empty() {
         return String::new();
     }

@@ -71,7 +71,7 @@ impl Builder {
     /// not lower the level of a cluster that is already higher. Fails if this release does not know the level.
     pub fn feature_level_max(self, level: u32) -> Result<Self, Error> {
         let level = FeatureLevel(level);
-        let min = FeatureLevel::MIN;
+        let min = FeatureLevel::FIRST;
         let max = FeatureLevel::MAX;
         if !(min..=max).contains(&level) {
             return Err(Error::Config(format!("feature level {level} is unknown: use {min} to {max}")));

@@ -2,7 +2,6 @@
 
 use crate::api::Node;
 use crate::apply::records::{MARGIN_MS, STALENESS_MS_MAX};
-use crate::cluster::members::Member;
 use crate::cluster::token_keys::TokenKeys;
 use crate::error::NodeError;
 use crate::host::clock::boot_millis;
@@ -11,7 +10,6 @@ use crate::write::proposal::{Change, Proposal, Written};
 use async_trait::async_trait;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Mutation, Row};
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::format::{ChunkInfo, LogPoint};
 use netsy_bucket::snapshot::restore::{RestoreError, RestoreSink, SinkError, restore};
@@ -19,9 +17,6 @@ use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller};
 use netsy_mvcc::system_records::SystemRecords;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The level from which no member needs the token key in the auth state.
-const KEYS_IN_MEMORY: FeatureLevel = FeatureLevel(3);
 
 impl Node {
     /// The applied system records. [`auth_generation`](Self::auth_generation) changes after they do.
@@ -34,16 +29,6 @@ impl Node {
         &self.0.token_keys
     }
 
-    /// Whether a member may know only the token key in the auth state. A restored cluster starts below the level, so the
-    /// level alone would honour that key without need.
-    pub fn uses_stored_token_key(&self) -> bool {
-        let is_older = |member: &Member| member.announced.feature_level_max < KEYS_IN_MEMORY;
-        let has_older = || self.0.registry.members().known().any(is_older);
-        self.feature_level() < KEYS_IN_MEMORY && (self.feature_level_max() < KEYS_IN_MEMORY || has_older())
-    }
-}
-
-impl Node {
     /// The applied auth state, which may be arbitrarily stale.
     pub fn auth(&self) -> Arc<AuthState> {
         self.0.state.store.records().auth()
@@ -90,9 +75,6 @@ impl Node {
         caller: Caller,
         change: AuthChange,
     ) -> Result<Result<Written, AuthError>, NodeError> {
-        if self.feature_level() < FeatureLevel::RECORDS {
-            return Ok(Err(AuthError::FeatureLevel));
-        }
         let outcome = self
             .0
             .proposer

@@ -3,7 +3,7 @@
 use crate::api::Node;
 use crate::cluster::encryption::load_everywhere;
 use crate::error::ChangeError;
-use netsy_bucket::control::encryption_state::{EncryptionState, LEVEL};
+use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::encryption::manage::{self, Others};
 use netsy_bucket::verify::usage;
 use netsy_objects::layout;
@@ -28,7 +28,6 @@ impl Node {
 
     /// Makes the cluster write with a data key that is in the bucket, once every node has unwrapped it. Only the Primary can.
     pub async fn set_data_key(&self, key: KeyId) -> Result<(), ChangeError> {
-        self.require_level("encryption", LEVEL)?;
         let with_key = |state: Option<EncryptionState>| {
             Some(EncryptionState { key, plaintext_remains: state.is_none_or(|state| state.plaintext_remains) })
         };

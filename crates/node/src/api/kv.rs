@@ -13,15 +13,11 @@ use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
 use netsy_api::plan::WritePlanResponse;
 use netsy_api::writer::Writer;
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_mvcc::auth::{AuthError, Caller};
 use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{RangeResult, ResultEstimate, TxnResult, WriteRequest};
 use std::future::Future;
 use std::sync::Arc;
-
-/// The lowest level at which an entry may span several revisions.
-const PLANS: FeatureLevel = FeatureLevel(5);
 
 impl Node {
     /// Proposes a write and waits for it to commit. After an `Unavailable` error other than `TooManyRequests` and
@@ -67,12 +63,7 @@ impl Node {
         futures::TryFutureExt::map_ok(self.0.proposer.propose(proposal, reservation), Written::permitted)
     }
 
-    /// Whether the log may hold [plans](netsy_api::plan).
-    pub fn accepts_plans(&self) -> bool {
-        self.feature_level() >= PLANS
-    }
-
-    /// Like [`Self::write_by`], for a plan. Check [`Self::accepts_plans`] first.
+    /// Like [`Self::write_by`], for a plan.
     pub async fn write_plan(
         &self,
         caller: Caller,

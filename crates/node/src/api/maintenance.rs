@@ -6,10 +6,9 @@ use crate::apply::store::Generation;
 use crate::apply::usage::{self, UsageError};
 use crate::compaction::free_pages;
 use crate::error::NodeError;
-use crate::read::KEYS_PER_STEP;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::operator::{UsageRequest, UsageResponse};
-use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage, QuotaUsage};
+use netsy_mvcc::{HashKv, QuotaUsage};
 
 /// Rows and bytes per read when computing a hash.
 const HASH_ROWS: usize = 4096;
@@ -106,19 +105,6 @@ impl Node {
     /// Scans all rows for the prefixes with the most bytes. The caller must check that the client may read every key.
     pub async fn usage(&self, request: &UsageRequest) -> Result<UsageResponse, UsageError> {
         usage::measure(&self.0.state, &self.0.local, request).await
-    }
-
-    /// Scans the whole index, and releases its lock between steps. The caller must check that the client may read every
-    /// key.
-    pub async fn largest_prefixes(&self) -> Vec<PrefixUsage> {
-        let mut scan = PrefixScan::default();
-        loop {
-            let done = scan.step(&self.0.state.store.read(), KEYS_PER_STEP);
-            if done {
-                return scan.finish();
-            }
-            tokio::task::yield_now().await;
-        }
     }
 }
 

@@ -9,15 +9,12 @@ use crate::write::proposal::{Change, Proposal};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Term};
 use netsy_api::record::Migration;
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_mvcc::WriteRequest;
 use netsy_mvcc::auth::{AuthError, Caller};
 use netsy_mvcc::mirror::Step;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
-
-const LEVEL: FeatureLevel = FeatureLevel(3);
 
 impl Node {
     /// A peer request that [`Forwarded`](crate::Forwarded) receives on replicas too. The response is empty if the node
@@ -51,7 +48,6 @@ impl Node {
     /// Appends the entries of `steps` with no other entry between them, if this node still leads `term`, and waits for
     /// their commit. After an error, the steps before the failed one may still commit.
     pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), ChangeError> {
-        self.require_level("a migration", LEVEL)?;
         match self
             .0
             .proposer

@@ -19,7 +19,7 @@ use crate::cluster::token_keys::TokenKeys;
 use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
-use crate::error::{ChangeError, Ended, NodeError, Unavailable};
+use crate::error::{Ended, NodeError, Unavailable};
 use crate::host::Host;
 use crate::integrity::{Integrity, IntegrityStatus};
 use crate::latency::LatencyMonitor;
@@ -187,11 +187,6 @@ impl Node {
     /// The cluster's feature level, as far as this node knows.
     pub fn feature_level(&self) -> FeatureLevel {
         self.0.registry.store.feature_level()
-    }
-
-    pub(crate) fn require_level(&self, feature: &'static str, needed: FeatureLevel) -> Result<(), ChangeError> {
-        let level = self.feature_level();
-        if level < needed { Err(ChangeError::FeatureLevel { feature, needed, level }) } else { Ok(()) }
     }
 
     /// The highest feature level that this node accepts.

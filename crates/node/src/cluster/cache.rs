@@ -4,7 +4,6 @@ use crate::cluster::Registry;
 use crate::error::StartError;
 use crate::host::blocking;
 use netsy_api::ids::NodeId;
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_bucket::encryption::KeyObject;
 use netsy_localdb::LocalDb;
@@ -92,19 +91,14 @@ pub(crate) struct CacheFile {
 }
 
 impl CacheFile {
-    /// Returns `None` if the file is missing or invalid, or its cluster's feature level rules out a start from the file.
+    /// Returns `None` if the file is missing or invalid, or its cluster's feature level is too high.
     fn read(data_dir: &Path) -> Option<Self> {
         let json = std::fs::read(data_dir.join(FILE_NAME)).ok()?;
         let file: Self = serde_json::from_slice(&json).ok()?;
 
         let ClusterCache { manifest, registrations, .. } = &file.cache;
         let is_valid = manifest.check().is_ok() && registrations.iter().all(|cached| cached.check().is_ok());
-
-        // R11: a node that starts without the bucket needs other voters as witnesses, which the lowest level lacks.
-        let level = manifest.feature_level();
-        let has_witnesses = level > FeatureLevel::MIN;
-        let is_supported = level <= FeatureLevel::MAX;
-        (is_valid && has_witnesses && is_supported).then_some(file)
+        is_valid.then_some(file)
     }
 
     /// Reads the file without blocking. Also returns whether the directory has a database for it to describe.

@@ -41,7 +41,7 @@ fn finding(peer: &NodeId, ahead_ms: i64) -> Finding {
     Finding::new(peer.as_str(), message)
 }
 
-/// By how many milliseconds the peer's clock is ahead. `None` if the peer is unreachable or runs an older release.
+/// By how many milliseconds the peer's clock is ahead. `None` if the peer is unreachable.
 async fn measure(peers: &PeerLinks, peer: &NodeId) -> Option<i64> {
     let sent = unix_millis().0;
     let response = peers.call(peer, PeerCall::Clock, Bytes::new(), TIMEOUT).await?;

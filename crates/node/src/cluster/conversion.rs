@@ -1,7 +1,6 @@
 //! Decides when a cluster that writes plaintext can begin to encrypt: once every member has a wrapping key.
 
 use super::Registry;
-use netsy_bucket::control::encryption_state::LEVEL;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::member::UNSTARTED;
 use parking_lot::Mutex;
@@ -39,14 +38,6 @@ impl Registry {
         };
 
         let registrations = self.known_registrations();
-        // The manifest that turns encryption on also raises the level, which starts low in a restored cluster.
-        let mut present = registrations.iter().filter(|node| is_started(node) && !has_left(node));
-        if self.store.feature_level() < LEVEL
-            && let Some(held) = present.find(|node| node.feature_level_max() < LEVEL)
-        {
-            return Some(format!("{} keeps the feature level below {LEVEL}", held.node_id));
-        }
-
         let lacking = registrations.iter().filter(|other| other.node_id != own.node_id && lacks_key(other, &own));
         let (departed, mut lacking): (Vec<_>, Vec<_>) = lacking.partition(|other| has_left(other));
 

@@ -15,6 +15,7 @@ use netsy_peer::DialError;
 use netsy_protocol::quorum::Voter;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use thiserror::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The most nodes that have left whose URLs a description has.
@@ -33,28 +34,20 @@ pub(crate) struct Description {
     /// The node's connected peers, and their processes.
     pub(crate) connected: Vec<(NodeId, Session)>,
     /// The node started without its bucket, and has not registered since.
-    #[serde(default)]
     pub(crate) unregistered: bool,
     /// The boot counter of the node's database.
-    #[serde(default)]
-    pub(crate) boot: Option<u64>,
+    pub(crate) boot: u64,
     /// The peer URLs of the cluster's members.
-    #[serde(default)]
     pub(crate) member_urls: Vec<String>,
     /// The members that have a tombstone.
-    #[serde(default)]
     pub(crate) removed: Vec<NodeId>,
     /// The [`position`] of the newest manifest that the node knows.
-    #[serde(default)]
     pub(crate) manifest: Option<(Term, u64)>,
     /// How the node's bucket differs from what the node knows it to have held (R19).
-    #[serde(default)]
     pub(crate) mismatch: Option<String>,
     /// See [`Registry::leads_under`].
-    #[serde(default)]
     pub(crate) leads_under: Option<u64>,
     /// Set if the node is unregistered and has `keep_vote_on_stop`, so that it agrees to a start from the disks (R21).
-    #[serde(default)]
     pub(crate) disk: Option<DiskState>,
 }
 
@@ -87,7 +80,7 @@ impl Description {
             formed: has_formed(newest.as_ref()),
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
             unregistered,
-            boot: Some(registry.boot()),
+            boot: registry.boot(),
             member_urls: members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             removed: removed.map(|member| member.node_id.clone()).collect(),
             manifest: newest.as_ref().map(position),
@@ -117,8 +110,7 @@ fn described_members<'a>(known: &'a [Registration], manifest: Option<&ClusterMan
 /// A node that responded at a registered peer address.
 pub(crate) struct Response<'a> {
     pub(crate) registration: &'a Registration,
-    /// `None` from an older release.
-    pub(crate) description: Option<Description>,
+    pub(crate) description: Description,
 }
 
 /// Requests the descriptions of `nodes`, and returns the responses that arrive in time.
@@ -129,7 +121,7 @@ pub(crate) async fn survey<'a>(tls: Option<&PeerTls>, nodes: Vec<&'a Registratio
 
 /// Tries all of a node's peer URLs at once, and returns the first response. `None` if every request fails.
 async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> Option<Response<'a>> {
-    let mut requests: FuturesUnordered<_> = registration.peer_urls.iter().map(|url| request_at(tls, url)).collect();
+    let mut requests: FuturesUnordered<_> = registration.peer_urls.iter().map(|url| describe_at(tls, url)).collect();
     while let Some(outcome) = requests.next().await {
         if let Some(description) = outcome {
             return Some(Response { registration, description });
@@ -138,26 +130,29 @@ async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> O
     None
 }
 
-/// `None` if the request fails or the response is invalid. `Some(None)` from an older release, which sends no description.
-async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Description>> {
-    let response = decode(url, netsy_peer::describe(tls, url, TIMEOUT).await);
-    response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()
+/// Why a URL yields no description.
+#[derive(Debug, Error)]
+pub(crate) enum DescribeError {
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error("{url} sent an invalid description: {source}")]
+    Invalid { url: String, source: serde_json::Error },
 }
 
-/// Tests a new connection to `url`, and returns the description of the node there. An older release sends none. Unlike the
-/// other requests, this one does not make that node read its bucket.
-pub(crate) async fn probe(tls: Option<&PeerTls>, url: &str, timeout: Duration) -> Result<Option<Description>, String> {
+/// Tests a new connection to `url`, and returns the description of the node there. Unlike the other requests, this one does
+/// not make that node read its bucket.
+pub(crate) async fn probe(tls: Option<&PeerTls>, url: &str, timeout: Duration) -> Result<Description, DescribeError> {
     decode(url, netsy_peer::probe(tls, url, timeout).await)
 }
 
-fn decode(url: &str, response: Result<Option<Bytes>, DialError>) -> Result<Option<Description>, String> {
-    let Some(body) = response.map_err(|error| error.to_string())? else { return Ok(None) };
-    serde_json::from_slice(&body).map(Some).map_err(|error| format!("{url} sent an invalid description: {error}"))
+fn decode(url: &str, response: Result<Bytes, DialError>) -> Result<Description, DescribeError> {
+    serde_json::from_slice(&response?).map_err(|source| DescribeError::Invalid { url: url.to_owned(), source })
 }
 
-/// The description of the node at a peer URL. `None` if none arrives in time, or if the node runs an older release.
+/// The description of the node at a peer URL. `None` if none arrives in time.
 pub(crate) async fn describe_at(tls: Option<&PeerTls>, url: &str) -> Option<Description> {
-    request_at(tls, url).await.flatten()
+    let response = decode(url, netsy_peer::describe(tls, url, TIMEOUT).await);
+    response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()
 }
 
 /// The descriptions that arrive in time from these peer URLs.
@@ -176,7 +171,7 @@ pub(crate) async fn describe_nodes(peers: &PeerLinks, nodes: &[&Registration]) -
     let nodes: Vec<_> = nodes.iter().map(with_all_urls).collect();
 
     let responses = survey(peers.tls(), nodes.iter().collect()).await;
-    responses.into_iter().filter_map(|response| response.description).collect()
+    responses.into_iter().map(|response| response.description).collect()
 }
 
 /// The descriptions of those `voters`, other than this node, that respond with the database that holds their vote.

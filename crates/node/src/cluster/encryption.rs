@@ -7,7 +7,7 @@ use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
 use crate::error::{ChangeError, StartError};
 use bytes::Bytes;
-use netsy_bucket::control::encryption_state::{EncryptionState, LEVEL};
+use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_bucket::encryption::{KeySettings, Keyring};
 use netsy_bucket::verify::usage;
@@ -98,17 +98,6 @@ pub(crate) async fn begin(store: &ManifestStore, bucket: &dyn Bucket) -> Result<
     let Some(key) = key else { return Ok(None) };
     let plaintext_remains = usage::find_plaintext(bucket).await?.is_some();
     Ok(Some(EncryptionState { key, plaintext_remains }))
-}
-
-/// Fails if the cluster `is_new` and has wrapping keys configured, but would start at a feature level without encryption.
-pub(crate) fn check_level(store: &ManifestStore, is_new: bool) -> Result<(), StartError> {
-    let creates_encrypted_cluster = is_new && !store.keyring.settings().is_empty();
-    if creates_encrypted_cluster && store.initial_feature_level < LEVEL {
-        return Err(StartError::Config(format!(
-            "storage.encryption_keys needs feature level {LEVEL}: upgrade every node and unset NETSY_FEATURE_LEVEL_MAX, or its flag"
-        )));
-    }
-    Ok(())
 }
 
 /// Unwraps each data key as soon as the manifest names it, so that no write waits for a key service.

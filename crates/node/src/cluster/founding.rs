@@ -128,8 +128,7 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
     // The newest manifest version under which any node of this bucket may be in a term that the bucket does not show.
     let mut leads_under = registry.leads_under();
     for response in survey(peers.tls(), queried).await {
-        // An older release sends no description.
-        let Some(other) = response.description else { continue };
+        let other = response.description;
         let is_other_cluster = other.cluster_uid != registry.store.cluster_uid();
         if is_other_cluster {
             fail_if_listed_by_other_cluster(registry, &nodes, &other)?;

@@ -12,7 +12,7 @@ use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::identity::ClusterIdentity;
 use netsy_bucket::control::manifest::{
-    ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, VoterId,
+    ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, SCHEMA_VERSION, VoterId,
 };
 use netsy_bucket::control::process::store_location;
 use netsy_bucket::control::reach::LogReach;
@@ -54,12 +54,10 @@ pub(crate) struct ManifestStore {
     pub(crate) bucket: Arc<dyn Bucket>,
     /// The highest level that this node accepts.
     pub(crate) feature_level_max: FeatureLevel,
-    /// The highest level of any manifest read or written.
+    /// The highest level of any manifest read or written, and at least [`FeatureLevel::MIN`].
     level_seen: AtomicU32,
     /// The level for the next manifest that this node writes.
     level_approved: AtomicU32,
-    /// The level for the first manifest, if this node creates the cluster.
-    pub(crate) initial_feature_level: FeatureLevel,
     /// The process that registers through this store.
     pub(crate) session: Session,
     newest: Mutex<Option<ClusterManifest>>,
@@ -116,7 +114,6 @@ impl ManifestStore {
             feature_level_max: FeatureLevel::MAX,
             level_seen: min(),
             level_approved: min(),
-            initial_feature_level: FeatureLevel::MIN,
             session: Session(0),
             newest: Mutex::default(),
             expected: Expected::Fixed(None),
@@ -131,7 +128,7 @@ impl ManifestStore {
 
     /// For a node's process that keeps its cluster from rising above `level`.
     pub(crate) fn for_process(bucket: Arc<dyn Bucket>, session: Session, level: FeatureLevel) -> Self {
-        Self { session, feature_level_max: level.clamp(FeatureLevel::MIN, FeatureLevel::MAX), ..Self::new(bucket) }
+        Self { session, feature_level_max: level.max(FeatureLevel::MIN), ..Self::new(bucket) }
     }
 
     /// The cluster's level, which decides the format of everything that this node writes.
@@ -303,7 +300,6 @@ impl ManifestStore {
 
         // Other nodes may have written plaintext meanwhile.
         self.allow_plaintext(manifest, earlier);
-        self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         self.keyring.set_current(earlier.key);
         tracing::warn!(
             event = "encryption_kept",
@@ -409,10 +405,8 @@ impl ManifestStore {
         manifest: &ClusterManifest,
     ) -> Result<Swapped, ManifestStoreError> {
         let approved = FeatureLevel(self.level_approved.load(Ordering::Relaxed));
-        let creates_cluster = expected.is_none();
-        let wanted_level = if creates_cluster { self.initial_feature_level } else { approved };
         let mut manifest = manifest.clone();
-        manifest.raise_feature_level(self.feature_level().max(wanted_level));
+        manifest.raise_feature_level(self.feature_level().max(approved));
         if let Some(uid) = self.cluster_uid() {
             manifest.set_cluster_uid(uid);
         }
@@ -457,8 +451,7 @@ impl ManifestStore {
         registration: &Registration,
     ) -> Result<Swapped, ManifestStoreError> {
         let key = layout::node(&registration.node_id);
-        let registration =
-            Registration { schema_version: self.feature_level().schema_version(), ..registration.clone() };
+        let registration = Registration { schema_version: SCHEMA_VERSION, ..registration.clone() };
 
         // A damaged object would make a create-only write fail, so the write expects that object's version instead.
         let is_damaged =
@@ -488,8 +481,7 @@ impl ManifestStore {
         lock: &ElectorLock,
     ) -> Result<Swapped, ManifestStoreError> {
         let nonce = lock.nonce;
-        let lock = ElectorLock { schema_version: self.feature_level().schema_version(), ..lock.clone() };
-        self.put(layout::ELECTOR, expected, &lock, move |stored: &ElectorLock| stored.nonce == nonce).await
+        self.put(layout::ELECTOR, expected, lock, move |stored: &ElectorLock| stored.nonce == nonce).await
     }
 
     /// Reads all registrations, skipping any that is deleted after the listing.

@@ -1,4 +1,4 @@
-//! The member list, which is state in the log from feature level 5 (R26).
+//! The member list, which is state in the log (R26).
 //!
 //! A member's record is its registration as the Primary committed it. The list decides who is a member, with which role and,
 //! after MemberUpdate, at which URLs. A registration in the bucket only announces a start that the list may not have yet, and
@@ -8,16 +8,12 @@ use super::founding::share_a_url;
 use super::registrations::add_lacking;
 use netsy_api::ids::NodeId;
 use netsy_api::log::{Mutation, Record};
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{Registration, VoterId};
 use netsy_bucket::control::member::Membership;
 use netsy_mvcc::system_records::MemberRecords;
 use netsy_runtime::simulation::is_mutant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The lowest level at which the log may hold the list.
-pub(crate) const LEVEL: FeatureLevel = FeatureLevel(5);
 
 /// New records by node. `None` deletes the node's record.
 pub(crate) type Changes = BTreeMap<NodeId, Option<Registration>>;

@@ -5,7 +5,6 @@
 
 use super::member_list::MemberList;
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::member::UNSTARTED;
 use netsy_protocol::quorum::Voter;
@@ -44,7 +43,6 @@ pub(crate) struct Announced {
     pub(crate) is_stopped: bool,
     pub(crate) client_urls: Vec<String>,
     pub(crate) version: String,
-    pub(crate) feature_level_max: FeatureLevel,
 }
 
 /// Whether a node belongs to the cluster.
@@ -146,7 +144,6 @@ impl Member {
             is_stopped: registration.stopped,
             client_urls: registration.client_urls.clone(),
             version: registration.version.clone(),
-            feature_level_max: registration.feature_level_max(),
         };
         Self { id: registration.node_id.clone(), decided, announced }
     }

@@ -215,13 +215,6 @@ impl Registry {
         self.registrations.lock().list.clone()
     }
 
-    /// Whether a change of membership goes through the log, and not only through the registrations in the bucket.
-    pub(crate) fn lists_in_log(&self) -> bool {
-        let level_allows_list = self.store.feature_level() >= member_list::LEVEL;
-        // An earlier Primary may have written records before this node learned that the feature level has risen.
-        level_allows_list || !self.member_list().records.is_empty()
-    }
-
     pub(crate) fn set_member_list(&self, list: MemberList) {
         let cached = &mut *self.registrations.lock();
         cached.list = Arc::new(list);

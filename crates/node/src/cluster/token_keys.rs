@@ -140,7 +140,7 @@ impl Now {
 struct Lifetime {
     /// The last valid second on the key's clock.
     expires: u64,
-    /// How far the key's clock is ahead of this node's monotonic clock. `None` if only an earlier release has sent the
+    /// How far the key's clock is ahead of this node's monotonic clock. `None` if only release 0.5.0 has sent the
     /// key; this node's wall clock then stands in.
     ahead_ms: Option<i64>,
 }

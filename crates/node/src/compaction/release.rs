@@ -9,7 +9,6 @@ use crate::apply::store::Generation;
 use crate::error::{NodeError, Unavailable};
 use crate::host::{blocking, failpoint};
 use netsy_api::ids::{LogIndex, Position, Revision};
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_runtime::simulation::limit;
 use std::ops::Range;
 use std::time::Duration;
@@ -29,9 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Fewer superseded rows are left to the next compaction, because a replica that needs an entry with a deleted row must
 /// load it from the bucket.
 const SUPERSEDED_ROWS_MIN: usize = 1024;
-/// The lowest level at which superseded rows are deleted without a compaction. An older node that installed a snapshot
-/// without them would return wrong state digests for earlier entries.
-const EARLY_DELETION: FeatureLevel = FeatureLevel(3);
 
 /// Rows that the state no longer refers to, in the order in which they must be deleted.
 pub(super) struct Released {
@@ -102,9 +98,7 @@ impl RowDeleter {
                 self.local.usage.set_knows_released(true);
             }
 
-            if self.registry.store.feature_level() >= EARLY_DELETION {
-                self.release_superseded(&queue).await?;
-            }
+            self.release_superseded(&queue).await?;
 
             tokio::select! {
                 biased;

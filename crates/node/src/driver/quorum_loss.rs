@@ -56,6 +56,7 @@ impl Presence {
             // A proxy without a backend accepts the connection, and closes it.
             DialError::Tls { error, .. } if is_mere_close(error) => Self::Unknown,
             DialError::Tls { .. } | DialError::Version { .. } | DialError::Refused { .. } => Self::Likely,
+            DialError::NoDescription { .. } => Self::Likely,
             // In TLS 1.3, a client learns only after the TLS handshake that its certificate was rejected.
             DialError::Greeting { error, .. } if error.contains("received fatal alert") => Self::Likely,
             // A reset may overtake that alert, but a proxy without a backend closes connections too.

@@ -4,18 +4,13 @@ use super::Output;
 use crate::driver::Driver;
 use crate::host::clock::boot_millis;
 use netsy_api::ids::Revision;
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::Event;
-use netsy_protocol::step::Input;
-use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Longer than the usual interval between listings of the nodes, so that every node lists them after the last change.
-const STEADY_AFTER_MS: u64 = 40_000;
 /// Retries and grace periods are no more precise than the ticks. Only a long heartbeat interval makes them rarer than this.
 const INTERVAL_MAX: Duration = Duration::from_millis(50);
 
@@ -86,12 +81,8 @@ impl Driver {
     fn tick(&self) {
         let needs = self.watch_needs();
         let task = self.workers.log_thread.running_task();
-        let has_level_2 = self.context.registry.store.feature_level() > FeatureLevel::MIN;
 
         let (needs_entry, others_commit) = self.step(|engine, now| {
-            if has_level_2 {
-                engine.step(now, Input::Level2 { steady_after: limit(STEADY_AFTER_MS, 1_500) });
-            }
             engine.step(now, Event::DiskTask(task).into());
             self.report_watch_needs(&needs, engine, now);
             engine.step(now, Event::Tick.into());

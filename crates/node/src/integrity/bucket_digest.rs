@@ -5,7 +5,7 @@ use crate::integrity::Integrity;
 use async_trait::async_trait;
 use netsy_api::ids::Position;
 use netsy_api::log::{Entry, Row};
-use netsy_bucket::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, SnapshotManifest};
+use netsy_bucket::control::manifest::{FIRST_SCHEMA_VERSION, SnapshotManifest};
 use netsy_bucket::format::{ChunkInfo, LogPoint};
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::restore::{RestoreError, RestoreSink, SinkError, restore};
@@ -32,7 +32,7 @@ impl Integrity {
         match restore(&self.object_log, &mut sink).await {
             Ok(restored) => {
                 let trusted = restored.snapshot.is_none_or(|snapshot| {
-                    snapshot.schema_version >= CHECKSUMMED_SCHEMA_VERSION || snapshot.node_id == self.node_id
+                    snapshot.schema_version > FIRST_SCHEMA_VERSION || snapshot.node_id == self.node_id
                 });
                 Ok((restored.end.last_index >= point.index)
                     .then(|| BucketDigest { digest: sink.digest.finish(), trusted }))

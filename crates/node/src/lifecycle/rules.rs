@@ -52,10 +52,9 @@ pub(super) fn must_hear_cluster(voters_elect: bool, has_run_here: bool) -> bool 
 }
 
 /// R23: only a registered node's response shows that a process reaches the cluster that owns the prefix. An
-/// unregistered node may be a copy too. `node` is `None` for an older release, which sends no description and counts as
-/// registered.
-pub(super) fn vouches(node: Option<&Description>) -> bool {
-    node.is_none_or(|node| !node.unregistered) || is_mutant("CopiesVouch")
+/// unregistered node may be a copy too.
+pub(super) fn vouches(node: &Description) -> bool {
+    !node.unregistered || is_mutant("CopiesVouch")
 }
 
 /// R23: an Elector that has `renewed` its lock keeps a starting process out of the prefix. The exception is a starting

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 /// Listing members reloads the registrations if the cached ones are older than this.
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
-const OUTAGE_POLL: Duration = Duration::from_millis(100);
 
 /// A member of the cluster, as MemberList reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,28 +57,17 @@ impl Node {
 
     /// The current members, or an error. Call [`read_index`](Self::read_index) first.
     ///
-    /// Where the bucket is the authority, this reads it. Below feature level 5, the cached list of a cluster whose voters elect
-    /// is returned while the Primary cannot reach the bucket either, because nothing can change the members then.
+    /// Where the bucket is the authority, this reads it.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
         let node = &self.0;
         let voters_elect = self.0.registry.store.authority() != Authority::Bucket;
-        let is_in_log = node.registry.lists_in_log() && (voters_elect || self.has_membership());
-        let is_frozen_by_outage = || voters_elect && !node.driver.primary_reaches_bucket();
-        if is_in_log || is_frozen_by_outage() {
+        let is_in_log = voters_elect || self.has_membership();
+        if is_in_log {
             return Ok(self.members_now().await);
         }
 
         let began = Instant::now();
-        let outage = async {
-            while !is_frozen_by_outage() {
-                tokio::time::sleep(OUTAGE_POLL).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            found = node.registry.store.registrations() => node.driver.observe_registrations(began, found?),
-            () = outage => {}
-        }
+        node.driver.observe_registrations(began, node.registry.store.registrations().await?);
         Ok(self.members_of(&node.registry.members()))
     }
 

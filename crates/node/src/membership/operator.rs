@@ -7,7 +7,6 @@ use crate::cluster::members::{Member, Members};
 use crate::driver::requests::OperatorRequest;
 use crate::error::{ChangeError, RequestError};
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
-use netsy_bucket::control::elections;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::rejection::Rejection;
@@ -303,9 +302,6 @@ impl Node {
 
     /// Changes who elects the Primary (R10), and waits for the change.
     pub async fn set_elections(&self, wanted: Elections) -> Result<(), ChangeError> {
-        if wanted == Elections::Voters {
-            self.require_level("elections \"voters\"", elections::LEVEL)?;
-        }
         let is_set = || (self.elections() == wanted).then_some(());
         Ok(self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await?)
     }

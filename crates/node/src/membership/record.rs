@@ -86,9 +86,6 @@ impl Node {
             node.registry.changed.notified().await;
             node.driver.role().wait_primary().await;
             tokio::time::sleep(RECORD_DELAY).await;
-            if !node.registry.lists_in_log() {
-                continue;
-            }
             if node.registry.is_etcd_mode() && !node.driver.adopt_member_list().has_members() {
                 node.driver.recent_members(Duration::ZERO).await;
             }
@@ -133,7 +130,7 @@ impl Draft<'_> {
         Some((record.clone(), membership))
     }
 
-    /// Commits the `changed` records, and copies them to the bucket. Below feature level 5, the copy is the commit.
+    /// Commits the `changed` records, and copies them to the bucket.
     pub(super) async fn commit(mut self, changed: Vec<Registration>) -> Result<(), StartError> {
         let node = &self.node.0;
         let forgotten = self.oldest_tombstones(&changed);
@@ -150,19 +147,15 @@ impl Draft<'_> {
             }
             Ok::<_, StartError>(())
         };
-        if node.registry.lists_in_log() {
-            self.starts.extend(changed.iter().map(|record| (record.node_id.clone(), Some(record.clone()))));
-            self.starts.extend(forgotten.iter().map(|node| (node.clone(), None)));
-            self.node.propose_records(&self.list, &self.starts).await?;
 
-            let copy_timeout = hold::time_limit("member-copy-timeout", COPY_TIMEOUT);
-            if !matches!(tokio::time::timeout(copy_timeout, copy).await, Ok(Ok(()))) {
-                store.guard.suspected.notify_one();
-            }
-            return Ok(());
+        self.starts.extend(changed.iter().map(|record| (record.node_id.clone(), Some(record.clone()))));
+        self.starts.extend(forgotten.iter().map(|node| (node.clone(), None)));
+        self.node.propose_records(&self.list, &self.starts).await?;
+
+        let copy_timeout = hold::time_limit("member-copy-timeout", COPY_TIMEOUT);
+        if !matches!(tokio::time::timeout(copy_timeout, copy).await, Ok(Ok(()))) {
+            store.guard.suspected.notify_one();
         }
-        copy.await?;
-        self.node.announce_membership().await;
         Ok(())
     }
 

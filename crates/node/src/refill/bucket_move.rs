@@ -7,7 +7,6 @@ use crate::cluster::wait_until;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
 use netsy_api::ids::{ClusterUid, NodeId, Nonce};
-use netsy_bucket::control::claim;
 use std::time::Duration;
 
 /// How long the Primary waits for its last upload to the old bucket, and then for its mark there. That store may be dead.
@@ -34,8 +33,6 @@ pub struct MoveView {
 impl Node {
     /// Fails unless the cluster can serve without a bucket until its members have restarted.
     pub fn check_move(&self) -> Result<(), ChangeError> {
-        self.require_level("a move to another bucket", claim::LEVEL)?;
-
         let why = match self.0.registry.store.authority() {
             Authority::Disks => return Ok(()),
             Authority::Bucket => {

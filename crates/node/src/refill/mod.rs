@@ -21,6 +21,7 @@ use crate::host::random::nonce;
 use crate::object_log::gap::Remains;
 use netsy_api::destination::Destination;
 use netsy_bucket::control::elections;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::log::ObjectLog;
@@ -323,7 +324,7 @@ fn successor(newest: ClusterManifest, leading: Manifest) -> Result<Option<Cluste
     };
 
     let mut manifest = to_stored(&announced, newest.extra);
-    manifest.raise_feature_level(elections::LEVEL);
+    manifest.raise_feature_level(FeatureLevel::MIN);
     elections::record(true, &mut manifest.extra);
     Ok(Some(manifest))
 }

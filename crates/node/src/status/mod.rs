@@ -6,6 +6,7 @@ pub(crate) mod member_list;
 pub(crate) mod overview;
 pub(crate) mod primary_view;
 mod problems;
+pub mod report;
 pub(crate) mod snapshots;
 pub mod stats;
 pub(crate) mod tolerance;

@@ -80,12 +80,8 @@ impl PrimaryView {
                 state,
                 problems: view.restore_problems.clone(),
                 age: view.restore_age_ms.map(Duration::from_millis),
-                is_primary_too_old: false,
             },
-            None => {
-                let evidence = Evidence { damage: view.bucket_damage.as_deref(), ..Evidence::default() };
-                Restorability { is_primary_too_old: view.restore_state.is_empty(), ..evidence.judge() }
-            }
+            None => Evidence { damage: view.bucket_damage.as_deref(), ..Evidence::default() }.judge(),
         }
     }
 
@@ -140,18 +136,4 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
         restore_age_ms: verdict.age.map(|age| age.as_millis() as u64),
     };
     ForwardReply::Answer(view.encode_to_vec().into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_primary_that_sends_no_verdict_is_too_old() {
-        for (state, is_too_old) in [("", true), ("unknown", false), ("of a later release", false)] {
-            let view = Message { restore_state: state.to_owned(), ..Message::default() };
-            let verdict = PrimaryView(Arc::new(view)).verdict();
-            assert_eq!((verdict.state, verdict.is_primary_too_old), (RestoreState::Unknown, is_too_old));
-        }
-    }
 }

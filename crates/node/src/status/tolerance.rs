@@ -17,7 +17,7 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 pub struct Tolerance {
     /// The voters that are connected, have the database that holds their vote, store writes and have caught up.
     pub healthy: BTreeSet<NodeId>,
-    /// The voters that would be healthy, except that they made no report, as those of earlier releases do not.
+    /// The voters that would be healthy, except that they made no report.
     pub unreported: BTreeSet<NodeId>,
     /// How many healthy voters the cluster needs; `None` while it could not replace its Primary with any number.
     pub needed: Option<usize>,

@@ -60,8 +60,6 @@ pub struct Restorability {
     pub problems: Vec<String>,
     /// The age of the oldest check that it rests on; `None` until each has had a result.
     pub age: Option<Duration>,
-    /// The Primary runs a release that reports no verdict.
-    pub is_primary_too_old: bool,
 }
 
 impl Restorability {
@@ -183,7 +181,7 @@ impl Evidence<'_> {
         } else {
             RestoreState::Restorable
         };
-        Restorability { state, problems: messages(self.problems()), age: self.age, is_primary_too_old: false }
+        Restorability { state, problems: messages(self.problems()), age: self.age }
     }
 
     fn is_stale(&self) -> bool {

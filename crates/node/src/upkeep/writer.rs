@@ -17,7 +17,7 @@ use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::encryption::snapshot_key;
 use netsy_bucket::format::LogPoint;
 use netsy_bucket::snapshot::{
-    NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
+    NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot,
 };
 use netsy_localdb as localdb;
 use netsy_objects::layout::KeyId;
@@ -129,9 +129,7 @@ impl Snapshotter {
             let known = last.checked.as_ref();
             let mut options = SnapshotOptions::default();
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
-            let schema = self.registry.store.feature_level().schema_version();
-            let written =
-                write_snapshot_with_schema(self.object_log.bucket(), spec, rows, known, options, schema).await;
+            let written = write_snapshot(self.object_log.bucket(), spec, rows, known, options).await;
 
             let (index, checked) = match written {
                 // An earlier attempt succeeded although it appeared to fail.

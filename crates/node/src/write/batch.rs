@@ -23,8 +23,7 @@ use crate::write::worker::sending_if;
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use netsy_api::writer::Writer;
-use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_mvcc::auth::{AuthError, RecordFormat};
+use netsy_mvcc::auth::AuthError;
 use netsy_mvcc::mirror::{Mirror, Step};
 use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{Applied, Evaluated, Outcome, TxnResult, WriteRequest};
@@ -41,10 +40,6 @@ pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 const LOCKED_REQUESTS_MAX: usize = 64;
 /// Requests that may wait during a leadership transfer or a stop; more are rejected.
 const PAUSED_REQUESTS_MAX: usize = 16_384;
-/// The lowest level at which each grant is a system record of its own.
-const GRANT_RECORDS: FeatureLevel = FeatureLevel(3);
-/// The lowest level at which the log names who changed keys.
-const WRITERS: FeatureLevel = FeatureLevel(4);
 
 #[derive(Default)]
 struct Batch {
@@ -234,15 +229,10 @@ impl Evaluator {
                 }
                 return self.evaluate_plan(primary, batch, store, writer, plan, from_disk);
             }
-            Change::Auth(change) => {
-                // The cluster's feature level limits the log to formats that every member can read.
-                let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
-                let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };
-                match store.evaluate_auth_as(primary.term, unix_millis(), caller, change, format) {
-                    Ok(evaluated) => evaluated,
-                    Err(refusal) => return Ok(refused(store, primary.term, refusal)),
-                }
-            }
+            Change::Auth(change) => match store.evaluate_auth(primary.term, unix_millis(), caller, change) {
+                Ok(evaluated) => evaluated,
+                Err(refusal) => return Ok(refused(store, primary.term, refusal)),
+            },
             Change::Write(request) => {
                 if let Err(refusal) = store.authorize(caller, request) {
                     return Ok(refused(store, primary.term, refusal));
@@ -275,8 +265,10 @@ impl Evaluator {
             *now_ms = boot_millis();
         }
 
-        let substitute = self.substitute_writer(store, request);
-        let writer = substitute.as_ref().unwrap_or(writer);
+        let writer = match request {
+            WriteRequest::LeaseExpire { id, .. } => &Writer::Expiry(*id),
+            _ => writer,
+        };
         let values = Lookup::new(from_disk.map(|from_disk| &from_disk.values));
         let evaluated = self.with_overdraft(store, request, |store| {
             store.evaluate_by(writer, primary.term, unix_millis(), request, &values)
@@ -294,21 +286,6 @@ impl Evaluator {
             self.metrics.alarm_causes.record(store, member_id, Cause::Request);
         }
         Ok(evaluated)
-    }
-
-    /// Whom the log names as the author of `request`, if not its proposer. It names nobody until the cluster's feature
-    /// level allows that.
-    fn substitute_writer(&self, store: &LockedStore, request: &WriteRequest) -> Option<Writer> {
-        // If the log already names a writer, an earlier Primary saw the level, even if this node has not yet.
-        let log_names_writers = store.has_writer() || self.registry.store.feature_level() >= WRITERS;
-        if !log_names_writers {
-            return Some(Writer::Unknown);
-        }
-
-        match request {
-            WriteRequest::LeaseExpire { id, .. } => Some(Writer::Expiry(*id)),
-            _ => None,
-        }
     }
 
     /// Evaluates a plan: the writes of an undelete or a revert, as one entry. A plan that exceeds the database's quota

@@ -9,7 +9,6 @@ use crate::write::worker::LogWorker;
 use netsy_api::ids::{Position, Revision, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_api::revision_bump::unreachable_revision;
-use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_mvcc::{ApplyError, Store};
 use std::sync::Arc;
 
@@ -24,15 +23,6 @@ impl LogWorker {
 
         // Only the first entry since then bumps the revision.
         if end.term >= first_term_without_disks {
-            return None;
-        }
-
-        // At a lower feature level, some members may run a release that cannot apply a bump.
-        if self.registry.store.feature_level() < FeatureLevel::REVISION_BUMPS {
-            tracing::warn!(
-                event = "revision_not_bumped",
-                "the cluster is at feature level 1 and will reuse the revisions of lost writes: restart every client that watches"
-            );
             return None;
         }
 

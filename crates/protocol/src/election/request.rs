@@ -73,10 +73,10 @@ impl Engine {
     /// This node should be able to write the manifest. Otherwise the promises would block the Primary without electing
     /// a successor. Ignoring a request is harmless, because the Primary repeats it.
     pub(crate) fn on_transfer_request(&mut self, from: NodeId, term: Term, to: Option<NodeId>, reason: TransferReason) {
-        // From feature level 2, a successor may elect itself without the lock, as two Electors are safe. That saves it
+        // A successor may elect itself without the lock, as two Electors are safe. That saves it
         // a read of the new manifest. An unregistered process may not use the bucket.
         let is_successor = reason == TransferReason::Planned && to.as_ref() == Some(&self.config.me.node_id);
-        let elects_itself = is_successor && self.steadiness.has_level_2() && !self.witness.unregistered;
+        let elects_itself = is_successor && !self.witness.unregistered;
         let is_elector = self.failover.lock.held;
         let may_elect = is_elector || elects_itself;
         let is_about_to_exit = self.lifecycle.is_finishing();

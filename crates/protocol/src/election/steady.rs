@@ -8,17 +8,16 @@ use crate::engine::Engine;
 use netsy_api::ids::{NodeId, Term};
 
 pub(crate) struct Steadiness {
-    /// How long all must be well before the cluster is steady. `None` below feature level 2, where another node may
-    /// mistake a lock that is rarely renewed for an abandoned one.
-    pub(crate) after: Option<Millis>,
+    /// How long all must be well before the cluster is steady.
+    pub(crate) after: Millis,
     disturbed_at: Millis,
     /// The versions of the manifest and of the known nodes at the last check.
     versions: (u64, u64),
 }
 
 impl Steadiness {
-    pub(crate) fn new(now: Millis) -> Self {
-        Self { after: None, disturbed_at: now, versions: (0, 0) }
+    pub(crate) fn new(now: Millis, after: Millis) -> Self {
+        Self { after, disturbed_at: now, versions: (0, 0) }
     }
 
     /// Records a fault or a change, which restarts the wait until the cluster counts as steady.
@@ -26,14 +25,9 @@ impl Steadiness {
         self.disturbed_at = now;
     }
 
-    /// Whether all has been well for long enough to use the bucket less. Never true below feature level 2.
+    /// Whether all has been well for long enough to use the bucket less.
     pub(crate) fn is_steady(&self, now: Millis) -> bool {
-        self.after.is_some_and(|after| now.saturating_sub(self.disturbed_at) >= after)
-    }
-
-    /// Whether the cluster has reached feature level 2, which is when the driver sets `after`.
-    pub(crate) fn has_level_2(&self) -> bool {
-        self.after.is_some()
+        now.saturating_sub(self.disturbed_at) >= self.after
     }
 }
 

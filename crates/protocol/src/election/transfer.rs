@@ -3,7 +3,6 @@
 use crate::command::{Command, Report};
 use crate::config::{Config, Millis};
 use crate::election::lock::Lock;
-use crate::election::steady::Steadiness;
 use crate::engine::Engine;
 use crate::message::{Message, TransferReason};
 use crate::outbox::Outbox;
@@ -102,7 +101,6 @@ struct TransferHandler<'a> {
     log: &'a LocalLog,
     store: &'a StoreHealth,
     lock: &'a Lock,
-    steadiness: &'a Steadiness,
     config: &'a Config,
     now: Millis,
 }
@@ -154,9 +152,9 @@ impl TransferHandler<'_> {
     fn finish_draining(&mut self, paused_at: Millis) {
         // R9: a Primary takes read leases only where all writes commit through the bucket, so the election quorum is 0.
         let uses_read_lease = self.primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
-        // From feature level 2, the successor elects itself directly while the last chunk is uploaded. But releasing a
+        // The successor elects itself directly while the last chunk is uploaded. But releasing a
         // lease changes the manifest, from which the successor would swap.
-        self.transfer.direct = self.steadiness.has_level_2() && !uses_read_lease;
+        self.transfer.direct = !uses_read_lease;
 
         let end = self.log.end().last_index;
         let is_upload_overdue = self.now.saturating_sub(paused_at) >= FLUSH_MAX;
@@ -328,12 +326,12 @@ impl Engine {
             return self.advance_transfer_by_voters();
         }
 
-        let Self { lifecycle, primary, outbox, log, store, failover, steadiness, config, now, .. } = self;
+        let Self { lifecycle, primary, outbox, log, store, failover, config, now, .. } = self;
         let (Some(transfer), Some(primary)) = (&mut lifecycle.transfer, primary) else { return };
         let lock = &failover.lock;
         let now = *now;
         let session = config.me.session;
-        let mut handler = TransferHandler { transfer, primary, outbox, log, store, lock, steadiness, config, now };
+        let mut handler = TransferHandler { transfer, primary, outbox, log, store, lock, config, now };
         let gave_up_read_lease = handler.advance();
 
         // R9: once the manifest records the release, the successor need not wait for the lease to expire.

@@ -95,9 +95,7 @@ impl Access {
             | Request::OperatorCluster(_)
             | Request::OperatorElections(_) => Self::Diagnostic,
             Request::OperatorRecover(_) => Self::Recovery,
-            Request::OperatorPrefixes(_) | Request::OperatorUsage(_) | Request::OperatorTop(_) => {
-                Self::read(&ALL_KEYS, &ALL_KEYS)
-            }
+            Request::OperatorUsage(_) | Request::OperatorTop(_) => Self::read(&ALL_KEYS, &ALL_KEYS),
             Request::UserGet(get) => Self::OwnUser(get.name.clone()),
             Request::RoleGet(get) => Self::OwnRole(get.role.clone()),
             _ => Self::Root,

@@ -113,7 +113,6 @@ mod tests {
                 rpc,
                 Rpc::OperatorCluster
                     | Rpc::OperatorElections
-                    | Rpc::OperatorPrefixes
                     | Rpc::OperatorUsage
                     | Rpc::OperatorTop
                     | Rpc::OperatorMigration

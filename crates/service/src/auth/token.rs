@@ -1,13 +1,11 @@
 //! Issues and verifies tokens.
 //!
 //! A simple token is a JWT that a process signs with [its own key](super::signer). Its lifetime starts again with each use
-//! on a node, as in etcd. Earlier releases know only the key in the auth state, which is also in the bucket, so that key
-//! is used only while the cluster has such a member.
+//! on a node, as in etcd.
 
 use super::jwt::{Claims, Jwt};
 use super::signer::{self, Signer};
 use crate::status::{Code, Status};
-use jsonwebtoken::Algorithm;
 use netsy_mvcc::auth::{AuthError, AuthState, Caller};
 use netsy_node::{Node, TokenKey};
 use parking_lot::Mutex;
@@ -24,16 +22,11 @@ const TOKEN_BYTES_MAX: usize = 4_096;
 pub(super) trait Trust {
     /// The seconds on the clock of a published key.
     fn clock(&self, key: &TokenKey) -> Option<u64>;
-    fn uses_stored_key(&self) -> bool;
 }
 
 impl Trust for Node {
     fn clock(&self, key: &TokenKey) -> Option<u64> {
         self.token_keys().clock(key)
-    }
-
-    fn uses_stored_key(&self) -> bool {
-        self.uses_stored_token_key()
     }
 }
 
@@ -41,7 +34,6 @@ struct Verified {
     caller: Caller,
     /// On the clock of [`Tokens::now`].
     expires: u64,
-    by_stored_key: bool,
 }
 
 pub(super) struct Tokens {
@@ -61,24 +53,17 @@ impl Tokens {
     pub(super) async fn issue(&self, user: String, auth: &AuthState, node: &Node) -> Result<String, Status> {
         let ttl = self.jwt.as_ref().map_or(self.simple_ttl, |jwt| jwt.ttl);
         let claims = self.claims(user, auth, ttl);
-        let signed = match &self.jwt {
-            Some(jwt) => jwt.sign(&claims),
-            None if node.uses_stored_key() => self.stored_key(auth).and_then(|key| key.sign(&claims)),
-            None => return self.signer.sign(claims, ttl, node.token_keys()).await,
-        };
-        signed.ok_or_else(|| Status::new(Code::Unknown, "auth: token signing attempted with verify-only key"))
+        let Some(jwt) = &self.jwt else { return self.signer.sign(claims, ttl, node.token_keys()).await };
+        jwt.sign(&claims)
+            .ok_or_else(|| Status::new(Code::Unknown, "auth: token signing attempted with verify-only key"))
     }
 
     fn claims(&self, username: String, auth: &AuthState, ttl: Duration) -> Claims {
         let time = netsy_runtime::unix_time();
-        // The count differs on one node, and the time between nodes that sign with the stored key.
+        // Each simple token expires on its own, so no two may be equal.
         let count = self.issued.fetch_add(1, Ordering::Relaxed);
-        let jti = self.jwt.is_none().then(|| format!("{count:x}-{:x}", time.subsec_nanos()));
+        let jti = self.jwt.is_none().then(|| format!("{count:x}"));
         Claims { username, revision: auth.revision(), exp: Some(time.as_secs().saturating_add(ttl.as_secs())), jti }
-    }
-
-    fn stored_key(&self, auth: &AuthState) -> Option<Jwt> {
-        Jwt::with_secret(Algorithm::HS256, auth.token_key(), self.simple_ttl)
     }
 
     /// The key that a simple token names, if this node does not know it.
@@ -106,27 +91,21 @@ impl Tokens {
             if has_expired {
                 return None;
             }
-            let key_is_distrusted = known.by_stored_key && !trust.uses_stored_key();
-            if key_is_distrusted {
-                return None;
-            }
             known.expires = extend(known.expires);
             return Some(known.caller.clone());
         }
 
-        // Without authentication the stored key is empty, and would accept a token that anybody can sign.
         if !auth.is_enabled() {
             return None;
         }
 
         let text = text(token)?;
-        let (claims, issuer_now, by_stored_key) = match (&self.jwt, signer::named_key(text)) {
-            (Some(jwt), _) => (jwt.verify(text)?, now, false),
+        let (claims, issuer_now) = match (&self.jwt, signer::named_key(text)) {
+            (Some(jwt), _) => (jwt.verify(text)?, now),
             (None, Some(key)) => {
                 let clock = trust.clock(&key)?;
-                (signer::verify(text, &key)?, clock, false)
+                (signer::verify(text, &key)?, clock)
             }
-            (None, None) if trust.uses_stored_key() => (self.stored_key(auth)?.verify(text)?, unix_seconds(), true),
             (None, None) => return None,
         };
         let expires = claims.exp.unwrap_or(u64::MAX);
@@ -142,7 +121,7 @@ impl Tokens {
             let median = *expiries.select_nth_unstable(REMEMBERED_MAX / 2).1;
             verified.retain(|_, known| known.expires > median);
         }
-        verified.insert(token.into(), Verified { caller: caller.clone(), expires: extend(expires), by_stored_key });
+        verified.insert(token.into(), Verified { caller: caller.clone(), expires: extend(expires) });
         Some(caller)
     }
 }
@@ -162,6 +141,7 @@ fn unix_seconds() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use jsonwebtoken::Algorithm;
     use netsy_api::ids::{Term, UnixMillis};
     use netsy_mvcc::auth::AuthChange;
     use netsy_mvcc::{Store, StoreConfig};
@@ -169,29 +149,25 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(300);
 
-    /// The published key with the time on its clock, and whether the stored key is in use.
-    impl Trust for (Option<(TokenKey, u64)>, bool) {
+    /// The published key with the time on its clock.
+    impl Trust for Option<(TokenKey, u64)> {
         fn clock(&self, key: &TokenKey) -> Option<u64> {
-            self.0.filter(|(published, _)| published == key).map(|(_, clock)| clock)
-        }
-
-        fn uses_stored_key(&self) -> bool {
-            self.1
+            self.filter(|(published, _)| published == key).map(|(_, clock)| clock)
         }
     }
 
     /// Whether `token` is valid `after` seconds from now.
     fn is_valid(tokens: &Tokens, token: &str, auth: &AuthState, key: &SigningKey, after: u64) -> bool {
-        let trust = (Some((key.public, unix_seconds() + after)), false);
+        let trust = Some((key.public, unix_seconds() + after));
         tokens.verify_at(token.as_bytes(), auth, &trust, tokens.now() + after).is_some()
     }
 
-    fn enabled(token_key: &'static str) -> Arc<AuthState> {
+    fn enabled() -> Arc<AuthState> {
         let mut store = Store::new(StoreConfig::default());
         for change in [
             AuthChange::AddUser { name: "root".into(), password_hash: None },
             AuthChange::GrantRole { user: "root".into(), role: "root".into() },
-            AuthChange::Enable { token_key: token_key.into() },
+            AuthChange::Enable,
         ] {
             store.evaluate_auth(Term(1), UnixMillis(0), &Caller::Node, &change).expect("valid");
         }
@@ -210,7 +186,7 @@ mod tests {
 
     #[test]
     fn use_extends_a_simple_token_but_not_a_jwt() {
-        let auth = enabled("key");
+        let auth = enabled();
         let key = SigningKey::generate(u64::MAX).expect("a key");
         let jwt = Arc::new(Jwt::with_secret(Algorithm::HS512, b"secret", TTL).expect("a secret"));
         let simple = key.sign(&root(&auth)).expect("signed");
@@ -227,7 +203,7 @@ mod tests {
 
     #[test]
     fn using_a_token_does_not_extend_another_of_the_same_second() {
-        let auth = enabled("key");
+        let auth = enabled();
         let tokens = Tokens::new(None, TTL);
         let key = SigningKey::generate(u64::MAX).expect("a key");
         let [used, unused] = [(); 2].map(|()| key.sign(&tokens.claims("root".into(), &auth, TTL)).expect("signed"));
@@ -237,22 +213,19 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_key_counts_only_while_it_is_in_use() {
-        let auth = enabled("key");
-        let tokens = Tokens::new(None, TTL);
-        let token = tokens.stored_key(&auth).expect("a key").sign(&root(&auth)).expect("signed").into_bytes();
-        assert!(tokens.verify(&token, &enabled("other key"), &(None, true)).is_err());
-        // The last attempt finds the token remembered.
-        let accepted = [false, true, false].map(|in_use| tokens.verify(&token, &auth, &(None, in_use)).is_ok());
-        assert_eq!(accepted, [false, true, false]);
+    fn a_simple_token_is_never_checked_against_a_secret() {
+        let auth = enabled();
+        let token =
+            Jwt::with_secret(Algorithm::HS256, b"key", TTL).expect("a secret").sign(&root(&auth)).expect("signed");
+        assert_eq!(Tokens::new(None, TTL).verify(token.as_bytes(), &auth, &None), Err(AuthError::InvalidToken));
     }
 
     #[test]
     fn a_key_counts_only_if_a_node_has_published_it() {
-        let auth = enabled("key");
+        let auth = enabled();
         let tokens = Tokens::new(None, TTL);
         let [own, foreign] = [(); 2].map(|()| SigningKey::generate(u64::MAX).expect("a key"));
-        let trust = (Some((own.public, 0)), true);
+        let trust = Some((own.public, 0));
         let token = foreign.sign(&root(&auth)).expect("signed");
         assert_eq!(tokens.verify(token.as_bytes(), &auth, &trust), Err(AuthError::InvalidToken));
         assert_eq!(tokens.unknown_key(token.as_bytes(), &trust), Some(foreign.public));
@@ -260,13 +233,12 @@ mod tests {
 
     #[test]
     fn fuzz_tokens() {
-        let auth = enabled("key");
+        let auth = enabled();
         let tokens = Tokens::new(None, TTL);
         let key = SigningKey::generate(u64::MAX).expect("a key");
-        let stored = tokens.stored_key(&auth).expect("a key").sign(&root(&auth)).expect("signed");
-        let valid = [key.sign(&root(&auth)).expect("signed").into_bytes(), stored.into_bytes()];
+        let valid = [key.sign(&root(&auth)).expect("signed").into_bytes()];
         netsy_fuzz::run("tokens", &valid, 20_000, |input| {
-            let accepted = tokens.verify(input, &auth, &(Some((key.public, 0)), true)).is_ok();
+            let accepted = tokens.verify(input, &auth, &Some((key.public, 0))).is_ok();
             assert_eq!(accepted, valid.iter().any(|token| token == input));
             if accepted { netsy_fuzz::Verdict::Accepted } else { netsy_fuzz::Verdict::Refused }
         });

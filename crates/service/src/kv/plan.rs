@@ -67,11 +67,6 @@ pub(crate) async fn write_plan(
     if service.node.is_migrating() {
         return Err(Status::unimplemented("netsy: this cluster follows etcd, which has no plans: write each key"));
     }
-    if !service.node.accepts_plans() {
-        return Err(Status::unimplemented(
-            "netsy: a plan needs feature level 5: upgrade every node, or write each key",
-        ));
-    }
     service.check_writable()?;
     // A few plans would take all the memory for pending writes.
     let busy = |_| Status::new(Code::Unavailable, "netsy: another plan is being written: try again");

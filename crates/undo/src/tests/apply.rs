@@ -102,7 +102,7 @@ impl Memory {
 }
 
 impl ValueSource for Memory {
-    fn value(&self, _: Position) -> Result<Bytes, String> {
+    fn value(&self, _: Position) -> Result<Bytes, netsy_mvcc::ValueError> {
         unreachable!("no value is evicted")
     }
 }

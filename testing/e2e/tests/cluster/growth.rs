@@ -306,12 +306,6 @@ mod suite_etcdctl {
     async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snapshots() {
         netsy_only!();
         let mut nodes = Nodes::new(3, r#""compaction_interval": "0s", "snapshot": { "threshold_records": 500 },"#);
-        let set_level = |nodes: &mut Nodes, level: &str| {
-            for number in 1..=3 {
-                nodes.node(number).options_mut().env = vec![("NETSY_FEATURE_LEVEL_MAX".into(), level.into())];
-            }
-        };
-        set_level(&mut nodes, "2");
         for number in 1..=3 {
             nodes.node(number).process.allow_holds();
         }
@@ -319,21 +313,7 @@ mod suite_etcdctl {
         nodes.await_voters(3).await;
         let client = nodes.node(1).client().await;
         AuthClient::new(client.channel()).role_add(pb::AuthRoleAddRequest { name: "app".into() }).await.unwrap();
-        // At level 2 each grant stores the whole role.
         grant_all(&client, 0..400).await;
-        until(nodes.node(1), "a role for each grant", |found| found[IN_USE] > 2.5 * MIB).await;
-
-        set_level(&mut nodes, "3");
-        for number in 1..=3 {
-            nodes.node(number).stop().await;
-            nodes.node(number).start_again().await;
-            nodes.await_voters(3).await;
-        }
-        for number in 1..=3 {
-            until(nodes.node(number), "level 3", |found| found["netsy_feature_level"] >= 3.0 && found[IN_USE] < MIB)
-                .await;
-        }
-        let client = nodes.node(1).client().await;
         for _ in 0..5 {
             grant_all(&client, 400..1_000).await;
         }

@@ -3,6 +3,7 @@
 //! Each release recorded its archives itself, together with the state that it served.
 
 mod archive;
+mod older_nodes;
 mod record;
 mod state;
 
@@ -18,6 +19,12 @@ const ALL: [usize; 3] = [1, 2, 3];
 fn feature_level(nodes: &Nodes) -> u64 {
     let manifest = std::fs::read(nodes.store().join("cluster.json")).expect("read");
     serde_json::from_slice::<serde_json::Value>(&manifest).expect("JSON")["feature_level"].as_u64().unwrap_or(1)
+}
+
+fn wipe_disks(nodes: &mut Nodes) {
+    for number in ALL {
+        nodes.node(number).wipe_local_database();
+    }
 }
 
 /// Waits until each of these nodes serves `expected`.
@@ -44,7 +51,9 @@ async fn assert_continues(nodes: &mut Nodes, numbers: &[usize]) {
     assert_eq!(written.keys, expected.keys);
 
     nodes.kill_all();
-    numbers.iter().for_each(|&number| nodes.node(number).spawn());
+    for &number in numbers {
+        nodes.node(number).spawn();
+    }
     assert_serves(nodes, numbers, &written).await;
 }
 
@@ -74,7 +83,7 @@ async fn opens_with_one_voter_absent(archive: &Archive) {
 
 async fn opens_from_the_bucket(archive: &Archive) {
     let mut nodes = archive.unpack();
-    ALL.into_iter().for_each(|number| nodes.node(number).wipe_local_database());
+    wipe_disks(&mut nodes);
     nodes.spawn();
 
     if archive.setup == Setup::Killed {
@@ -92,7 +101,7 @@ async fn opens_from_the_bucket(archive: &Archive) {
 /// Starts new nodes on a bucket that `fill` has put in the place of the archive's.
 async fn opens_from_a_copy(archive: &Archive, fill: impl FnOnce(&Nodes)) {
     let mut nodes = archive.unpack();
-    ALL.into_iter().for_each(|number| nodes.node(number).wipe_local_database());
+    wipe_disks(&mut nodes);
     std::fs::remove_dir_all(nodes.store()).expect("remove the bucket");
     fill(&nodes);
     nodes.node(1).spawn();

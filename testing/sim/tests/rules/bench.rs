@@ -67,13 +67,6 @@ pub(crate) fn start(stored: &[(u64, u64)], visible: u64) -> Start {
     }
 }
 
-/// Starts an engine as a node does.
-pub(crate) fn boot(now: u64, boot: Boot) -> Engine {
-    let mut engine = Engine::boot(now, boot);
-    engine.step(now, Input::Level2 { steady_after: 40_000 });
-    engine
-}
-
 /// One engine, n0, with a disk and a bucket that respond immediately by default.
 pub(crate) struct Bench {
     pub(crate) engine: Engine,
@@ -132,7 +125,7 @@ impl Bench {
     ) -> Self {
         let uploaded = stored.last().map_or(0, |(_, i)| *i);
         let mut bench = Self {
-            engine: boot(1_000, Boot { mutant, ..start(stored, visible).into() }),
+            engine: Engine::boot(1_000, Boot { mutant, ..start(stored, visible).into() }),
             now: 1_000,
             manifest,
             elections: Elections::Bucket,
@@ -169,7 +162,7 @@ impl Bench {
 
     /// Replaces the engine with one whose database holds `delegation`.
     pub(crate) fn boot_with(&mut self, start: Start, delegation: DelegationRecord, mutant: Option<Mutant>) {
-        self.engine = boot(self.now, Boot { delegation, mutant, ..start.into() });
+        self.engine = Engine::boot(self.now, Boot { delegation, mutant, ..start.into() });
     }
 
     pub(crate) fn handle(&mut self, event: Event) {

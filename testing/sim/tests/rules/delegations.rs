@@ -525,7 +525,8 @@ fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() 
         let mut bench = Bench::with(manifest(4, 1, &[1, 2, 3], -1), LOG, 10, mutant, |bench| {
             let mut start = start(LOG, 10);
             start.stored.promised = promised;
-            (bench.engine, bench.elections) = (boot(bench.now, Boot { mutant, ..start.into() }), Elections::Voters);
+            (bench.engine, bench.elections) =
+                (Engine::boot(bench.now, Boot { mutant, ..start.into() }), Elections::Voters);
         });
         bench.message(1, Message::Elected { term: Term(4), primary: process(1) });
         let report = Message::HigherTerm { term: promised, exists: false };

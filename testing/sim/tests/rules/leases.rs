@@ -145,7 +145,7 @@ fn a_restart_skips_the_lease_wait_only_if_it_served_the_previous_term() {
         let bench = Bench::with(manifest, &[(1, 10)], 10, None, |bench| {
             let mut start = start(&[(1, 10)], 10);
             (start.stored.promised, start.stored.led) = (Term(4), Some((earlier.session, Term(led))));
-            bench.engine = boot(bench.now, start.into());
+            bench.engine = Engine::boot(bench.now, start.into());
         });
         bench.leads()
     };

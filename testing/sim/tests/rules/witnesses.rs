@@ -59,7 +59,7 @@ impl Bench {
 /// n0 is unregistered and follows n1.
 fn unregistered(mutant: Option<Mutant>) -> Bench {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-        bench.engine = boot(bench.now, Boot { unregistered: Some(1), mutant, ..start(&[(1, 10)], 10).into() });
+        bench.engine = Engine::boot(bench.now, Boot { unregistered: Some(1), mutant, ..start(&[(1, 10)], 10).into() });
         bench.bucket_down = true;
     });
     bench.message(1, Message::Elected { term: Term(5), primary: process(1) });

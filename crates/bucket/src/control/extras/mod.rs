@@ -1,4 +1,4 @@
-//! The fields that the JSON objects keep in `extra`, because their released structs cannot grow (docs/internals/file-format.md).
+//! The optional fields of the JSON objects, which are kept in `extra` (docs/internals/file-format.md).
 //!
 //! The map remains the stored form, so unknown fields, malformed fields and the order of all fields survive a rewrite.
 //! To store a new field, add a constant.

@@ -145,7 +145,7 @@ fn check_server_variables(warnings: &mut Vec<String>) -> anyhow::Result<()> {
 
 fn feature_level_max() -> anyhow::Result<FeatureLevel> {
     let Ok(text) = std::env::var("NETSY_FEATURE_LEVEL_MAX") else { return Ok(FeatureLevel::MAX) };
-    let min = FeatureLevel::MIN.0;
+    let min = FeatureLevel::FIRST.0;
     let max = FeatureLevel::MAX.0;
     let level = text.parse().ok().filter(|level| (min..=max).contains(level));
     level.map(FeatureLevel).with_context(|| format!("NETSY_FEATURE_LEVEL_MAX {text:?} is unknown: use {min} to {max}"))

@@ -11,7 +11,7 @@ use netsy_api::etcdserverpb::{
 use netsy_api::operator::{UsageRequest, UsageResponse};
 use netsy_api::plan::{WritePlanRequest, WritePlanResponse};
 use netsy_node::PrefixQuota;
-use netsy_service::cluster_status::ClusterStatus;
+use netsy_node::report::ClusterStatus;
 use netsy_undo::{Cluster, ClusterError};
 
 const WRITE_PLAN: &str = "/netsy.plan.Plans/WritePlan";
@@ -66,12 +66,12 @@ impl Cluster for Connection<'_> {
 
     async fn prefix_quotas(&self) -> Option<Vec<(PrefixQuota, u64)>> {
         let status = fetch_json(self.args).await.ok()?;
-        let database = ClusterStatus::from_json(&status).ok()?.database?;
+        let database = ClusterStatus::from_json(&status).ok()?.database;
 
         let quota = |pattern, bytes_max| PrefixQuota { pattern, bytes_max };
         let limited =
             database.prefix_quotas?.into_iter().map(|own| (quota(own.pattern, own.limit_bytes), own.used_bytes));
-        let exempt = database.exempt_prefixes?.into_iter().map(|pattern| (quota(pattern, 0), 0));
+        let exempt = database.exempt_prefixes.into_iter().map(|pattern| (quota(pattern, 0), 0));
         Some(limited.chain(exempt).collect())
     }
 }

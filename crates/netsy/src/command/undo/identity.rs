@@ -37,7 +37,7 @@ pub async fn check_identity(source: &Timeline, node: &Connected) -> anyhow::Resu
     Ok(())
 }
 
-/// `None` from an older release, and from a port that serves only gRPC.
+/// `None` from a port that serves only gRPC.
 pub async fn running_identity(node: &Connected) -> anyhow::Result<Option<ClusterUid>> {
     let context = || format!("reading /status of {}", node.endpoint);
     let response = tokio::time::timeout(STATUS_TIMEOUT, node.get("/status")).await.with_context(context)?;

@@ -157,7 +157,7 @@ pub fn warn(prepared: &Prepared, review: &Review, commands: &Commands) {
     let Prepared { plan, commits, is_atomic, .. } = prepared;
     let own = [
         (!is_atomic && commits.objects.len() > 1).then(|| {
-            "this cluster cannot commit a plan at once, which needs feature level 5 and no pending migration. A running \
+            "this cluster cannot commit a plan at once, because its migration from etcd is pending. A running \
              controller can replace or delete an object meanwhile: stop kube-controller-manager and any operators first"
                 .to_owned()
         }),

@@ -28,8 +28,7 @@ pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local
             continue;
         }
 
-        let lock_can_record_time = registry.store.feature_level() >= CompleteUntil::LEVEL;
-        if !lock_can_record_time || !driver.status().is_elector {
+        if !driver.status().is_elector {
             continue;
         }
 

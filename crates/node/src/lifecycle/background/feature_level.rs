@@ -4,12 +4,11 @@
 
 use crate::cluster::Registry;
 use crate::cluster::manifest_store::ManifestStore;
-use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::error::StartError;
-use netsy_api::ids::{NodeId, check_name};
+use netsy_api::ids::NodeId;
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_bucket::control::manifest::{ClusterManifest, Registration};
+use netsy_bucket::control::manifest::Registration;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -23,95 +22,31 @@ fn common_level<'a>(store: &ManifestStore, members: impl Iterator<Item = &'a Reg
     members.map(Registration::feature_level_max).fold(store.feature_level_max, Ord::min)
 }
 
-/// Before a starting node registers, checks that the feature level allows its node ID, and chooses the level of a
-/// cluster that it may create. `manifest` is `None` if the cluster does not exist yet.
-pub(crate) fn admit(
-    store: &mut ManifestStore,
-    config: &NodeConfig,
-    manifest: Option<&ClusterManifest>,
-    registrations: &[Registration],
-) -> Result<(), StartError> {
-    let level = store.feature_level();
-    let max = store.feature_level_max;
-    if level > max {
-        tracing::warn!(
-            event = "feature_level_not_held",
-            current = level.0,
-            max = max.0,
-            "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
-        );
-    }
-
-    // A level above the minimum comes from an existing cluster, and allows every node ID.
-    if level > FeatureLevel::MIN {
-        return Ok(());
-    }
-
-    // Level 1 allows only short lower-case names.
-    let needs_level_2 = check_name("node id", config.node_id.as_str()).is_err();
-    if manifest.is_some() && !needs_level_2 {
-        return Ok(());
-    }
-
-    let others = registrations.iter().filter(|other| other.node_id != config.node_id && !other.stopped);
-    let common = common_level(store, others);
-    if needs_level_2 && common == FeatureLevel::MIN {
-        return Err(StartError::Config(format!(
-            "node id {:?} needs feature level 2, and the cluster is at level 1: upgrade every node and unset \
-             NETSY_FEATURE_LEVEL_MAX or its flag, or use up to 32 lower-case letters, digits and single hyphens",
-            config.node_id.as_str()
-        )));
-    }
-
-    store.initial_feature_level = common;
-    Ok(())
-}
-
-/// Raises the cluster's feature level when the members allow it, and rewrites this node's registration in each new
-/// level's format. Returns once the cluster and the registration are at this node's maximum.
+/// Raises the cluster's feature level when the members allow it. Returns once the manifest has this node's maximum.
 pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
-    let mut upgrade = Upgrade::new(&registry);
-    while upgrade.level < registry.store.feature_level_max || !upgrade.registration_is_current {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        upgrade.round(&registry, &driver).await;
-    }
-}
+    let store = &registry.store;
+    let stored_level = || store.newest().map(|manifest| manifest.feature_level());
 
-/// What [`run`] remembers between rounds.
-struct Upgrade {
-    level: FeatureLevel,
-    active_ready_since: Option<Instant>,
-    registration_is_current: bool,
-}
-
-impl Upgrade {
-    fn new(registry: &Registry) -> Self {
-        Self { level: registry.store.feature_level(), active_ready_since: None, registration_is_current: false }
-    }
-
-    /// Requests the feature level that the members accept, and rewrites this node's registration unless the registration is
-    /// known to have the current level's format.
-    async fn round(&mut self, registry: &Registry, driver: &Driver) {
-        let accepted = accepted_level(registry, driver, &mut self.active_ready_since).await.unwrap_or_else(|error| {
+    let mut active_ready_since = None;
+    let mut level = stored_level();
+    while level < Some(store.feature_level_max) {
+        let accepted = accepted_level(&registry, &driver, &mut active_ready_since).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "could not check the feature level; retrying");
             FeatureLevel::MIN
         });
 
         // The next write of the manifest raises the cluster to the approved level.
-        registry.store.approve_feature_level(accepted);
-        if accepted > registry.store.feature_level() {
+        store.approve_feature_level(accepted);
+        if stored_level().is_some_and(|stored| stored < accepted) {
             driver.request_manifest_rewrite();
         }
 
-        let level_has_risen = registry.store.feature_level() > self.level;
-        if level_has_risen {
-            self.level = registry.store.feature_level();
-            self.registration_is_current = false;
-            tracing::info!(event = "feature_level", current = self.level.0, "the cluster uses a higher feature level");
-        }
-
-        if !self.registration_is_current {
-            self.registration_is_current = rewrite_registration(registry).await.is_ok();
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let before = std::mem::replace(&mut level, stored_level());
+        if let Some((before, current)) = before.zip(level)
+            && current > before
+        {
+            tracing::info!(event = "feature_level", current = current.0, "the cluster uses a higher feature level");
         }
     }
 }
@@ -165,18 +100,6 @@ async fn accepted_level(
     Ok(accepted)
 }
 
-/// Writes this node's registration in the current level's format, unless the stored registration is another process's
-/// or is already marked as stopped.
-async fn rewrite_registration(registry: &Registry) -> Result<(), StartError> {
-    let rewrite = |stored: &mut Registration| {
-        if registry.is_this_start(stored) && !stored.stopped {
-            let current_version = registry.store.feature_level().schema_version();
-            stored.schema_version = stored.schema_version.max(current_version);
-        }
-    };
-    registry.store.amend(&registry.me.node_id, rewrite).await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,6 +109,8 @@ mod tests {
     use netsy_api::ids::{Incarnation, NodeId};
     use netsy_protocol::quorum::Voter;
     use std::path::Path;
+
+    const LEVEL: u32 = FeatureLevel::MAX.0;
 
     async fn open(directory: &Path, name: &str, max: u32) -> Result<Opened, StartError> {
         let mut config = crate::config::tests::config(&directory.join(name));
@@ -206,40 +131,25 @@ mod tests {
         node.0.local.readers.close();
     }
 
-    fn has_checksums(directory: &Path) -> [bool; 3] {
-        let read = |key| std::fs::read_to_string(directory.join("store").join(key)).expect("object");
-        ["cluster.json", "elector.json", "nodes/a.json"].map(|key| read(key).contains("\"checksum\""))
-    }
-
     #[tokio::test]
-    async fn the_level_rises_when_the_last_member_accepts_it_and_never_falls() {
+    async fn the_level_rises_when_the_last_member_accepts_it() {
         let directory = tempfile::tempdir().expect("a directory");
         let directory = directory.path();
-        drop(open(directory, "b", 1).await.expect("b registers"));
-        let node = start(directory, 2).await;
-        let registry = &node.0.registry;
-        let mut upgrade = Upgrade::new(registry);
-        upgrade.round(registry, &node.0.driver).await;
-        assert!(upgrade.registration_is_current);
-        // A round only requests the manifest's rewrite, so the decision is checked too.
-        let accepted = accepted_level(registry, &node.0.driver, &mut upgrade.active_ready_since).await;
-        assert_eq!(accepted.expect("checked"), FeatureLevel(1));
-        assert_eq!((node.feature_level(), has_checksums(directory)), (FeatureLevel(1), [false; 3]));
-        drop(open(directory, "b", 2).await.expect("b is upgraded"));
+        drop(open(directory, "b", LEVEL).await.expect("b registers"));
+        let node = start(directory, LEVEL + 1).await;
+        let accepted = accepted_level(&node.0.registry, &node.0.driver, &mut None).await;
+        assert_eq!((accepted.expect("checked"), node.feature_level()), (FeatureLevel(LEVEL), FeatureLevel(LEVEL)));
+
+        drop(open(directory, "b", LEVEL + 1).await.expect("b is upgraded"));
         node.0.driver.refresh_registrations().await;
-        eventually("checksums", || has_checksums(directory) == [true; 3]).await;
-        assert_eq!(node.feature_level(), FeatureLevel(2));
-        stop(node).await;
-        let node = start(directory, 1).await;
-        assert_eq!((node.feature_level(), has_checksums(directory)), (FeatureLevel(2), [true; 3]));
-        stop(node).await;
+        eventually("the next level", || node.feature_level() == FeatureLevel(LEVEL + 1)).await;
     }
 
     #[tokio::test]
     async fn the_level_waits_for_a_voter_whose_registration_is_lost() {
         let directory = tempfile::tempdir().expect("a directory");
-        drop(open(directory.path(), "b", 1).await.expect("b registers"));
-        let node = start(directory.path(), 2).await;
+        drop(open(directory.path(), "b", LEVEL).await.expect("b registers"));
+        let node = start(directory.path(), LEVEL + 1).await;
         let registry = &node.0.registry;
         let driver = &node.0.driver;
         let old = NodeId::new("b").expect("name");
@@ -249,17 +159,7 @@ mod tests {
         registry.observe_manifest(&manifest);
         registry.store.delete_registrations(&[old]).await.expect("deleted");
         driver.refresh_registrations().await;
-        assert_eq!(accepted_level(registry, driver, &mut None).await.expect("checked"), FeatureLevel(1));
+        assert_eq!(accepted_level(registry, driver, &mut None).await.expect("checked"), FeatureLevel(LEVEL));
         stop(node).await;
-    }
-
-    #[tokio::test]
-    async fn a_host_name_as_node_id_needs_level_2() {
-        let directory = tempfile::tempdir().expect("a directory");
-        stop(start(directory.path(), 1).await).await;
-        let refused = open(directory.path(), "b.example.org", 2).await.err().expect("refused");
-        assert!(refused.to_string().contains("needs feature level 2"), "{refused}");
-        stop(start(directory.path(), 2).await).await;
-        open(directory.path(), "b.example.org", 2).await.expect("accepted");
     }
 }

@@ -5,7 +5,7 @@
 
 use super::next_start;
 use crate::api::{Components, Node};
-use crate::cluster::description::{Description, probe};
+use crate::cluster::description::{DescribeError, Description, probe};
 use crate::cluster::peer_call::PeerCall;
 use crate::host::blocking;
 use crate::host::clock::unix_millis;
@@ -113,23 +113,21 @@ enum Reconnection {
     Direct,
     /// Only the peer can dial. The error is that of this node's dial.
     OnlyByPeer(Unreachable),
-    /// Neither can dial the other, or the peer's release needs both directions.
+    /// Neither can dial the other.
     Impossible(Unreachable),
 }
 
 /// Why a new connection does not reach the expected node.
 #[derive(Debug, thiserror::Error)]
 enum Unreachable {
-    #[error("{0}")]
-    Probe(String),
+    #[error(transparent)]
+    Probe(#[from] DescribeError),
     #[error("{found} responds at {url}")]
     OtherNode { found: NodeId, url: String },
     #[error("a node of another cluster responds at {url}")]
     OtherCluster { url: String },
     #[error("it has no address")]
     NoAddress,
-    #[error("it cannot dial this node, which its release needs in order to follow it")]
-    NeedsBothDirections,
 }
 
 /// Opens a new connection to each connected peer. A peer that is down is no fault of this node.
@@ -188,28 +186,11 @@ async fn reconnect(node: &Components, peer: &NodeId) -> Reconnection {
         return Reconnection::Direct;
     }
 
-    let Err(error) = dial(node, peer, &urls).await else {
-        if lacks_connection_that_it_needs(node, peer).await {
-            return Reconnection::Impossible(Unreachable::NeedsBothDirections);
-        }
-        return Reconnection::Direct;
-    };
+    let Err(error) = dial(node, peer, &urls).await else { return Reconnection::Direct };
 
     let response = node.peers.call(peer, PeerCall::DialBack, Bytes::new(), DIAL_TIMEOUT + PAUSE).await;
     let peer_can_dial = response.is_some_and(|its_error| its_error.is_empty());
     if peer_can_dial { Reconnection::OnlyByPeer(error) } else { Reconnection::Impossible(error) }
-}
-
-/// Whether `peer` cannot dial this node, and runs a release that uses only its own connection and makes no such check.
-async fn lacks_connection_that_it_needs(node: &Components, peer: &NodeId) -> bool {
-    let had_time_to_dial = node.peers.connected_for(peer).is_some_and(|time| time >= DIAL_TIMEOUT);
-    if node.peers.has_incoming(peer) || !had_time_to_dial {
-        return false;
-    }
-
-    // Such a release refuses the call at once. A later one responds, or is still dialing.
-    let call = node.peers.call(peer, PeerCall::DialBack, Bytes::new(), DIAL_TIMEOUT);
-    tokio::time::timeout(PAUSE, call).await == Ok(None)
 }
 
 /// Responds to a `peer` that cannot dial this node, and asks whether the other direction works.
@@ -228,26 +209,23 @@ fn dialed_urls(node: &Components, peer: &NodeId) -> Vec<String> {
 async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), Unreachable> {
     let attempts = urls.iter().map(|url| {
         Box::pin(async move {
-            match find_node(node, url).await? {
-                Some(other) if other.node_id != *peer => {
-                    Err(Unreachable::OtherNode { found: other.node_id, url: url.clone() })
-                }
-                _ => Ok(()),
+            let found = find_node(node, url).await?.node_id;
+            if found != *peer {
+                return Err(Unreachable::OtherNode { found, url: url.clone() });
             }
+            Ok(())
         })
     });
     select_ok(attempts).await.map(drop)
 }
 
-/// The node of this cluster at `url`. `None` is a node of an older release, which does not describe itself.
-async fn find_node(node: &Components, url: &str) -> Result<Option<Description>, Unreachable> {
-    let probed = probe(node.peers.tls(), url, DIAL_TIMEOUT).await;
-    match probed.map_err(|error| Unreachable::Probe(error.to_string()))? {
-        Some(other) if other.cluster_uid != node.registry.store.cluster_uid() => {
-            Err(Unreachable::OtherCluster { url: url.to_owned() })
-        }
-        found => Ok(found),
+/// The node of this cluster at `url`.
+async fn find_node(node: &Components, url: &str) -> Result<Description, Unreachable> {
+    let found = probe(node.peers.tls(), url, DIAL_TIMEOUT).await?;
+    if found.cluster_uid != node.registry.store.cluster_uid() {
+        return Err(Unreachable::OtherCluster { url: url.to_owned() });
     }
+    Ok(found)
 }
 
 /// Opens a new connection to each entry of `NETSY_PEERS`.
@@ -259,7 +237,7 @@ async fn check_peer_list(node: &Components, urls: &[String]) {
     let mut leads_to_a_peer = false;
     for (url, result) in urls.iter().zip(results) {
         match result {
-            Ok(Some(found)) if found.node_id == node.config.node_id => {}
+            Ok(found) if found.node_id == node.config.node_id => {}
             Ok(_) => leads_to_a_peer = true,
             Err(error) => dead_entries.push(Finding {
                 subject: url.clone(),

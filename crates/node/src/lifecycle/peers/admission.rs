@@ -154,7 +154,7 @@ impl Applicant<'_> {
             ));
         };
 
-        self.check_boot(peer.boot, Some(stored))?;
+        self.check_boot(Some(peer.boot), Some(stored))?;
         self.check_known(Some(stored))?;
         Ok(Admitted::AsKnownDatabase)
     }
@@ -180,7 +180,7 @@ impl Applicant<'_> {
         }
 
         // A database that was replaced must show by its boot counter that it is no backup.
-        let boot = description.and_then(|peer| peer.boot);
+        let boot = description.map(|peer| peer.boot);
         if replacement.is_some() && boot.is_none() {
             let name = &self.remote.node_id;
             return Err(format!(

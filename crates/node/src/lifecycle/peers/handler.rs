@@ -107,14 +107,7 @@ async fn serve_replica(node: Arc<Components>, replica: Arc<Remote>, stream: Foll
 
 /// Brings the keys that sign auth tokens up to date with a `peer` that has just connected.
 fn sync_token_keys(node: Arc<Components>, peer: NodeId) {
-    // The stored key is in use only while some member runs an older release. If the peer was the last to be upgraded,
-    // it already refuses tokens under that key, which this node learns from the peer's registration.
-    if node.state.store.records().is_auth_enabled() && Node(node.clone()).uses_stored_token_key() {
-        let driver = node.driver.clone();
-        node.host.spawn_until_stop("registrations", async move { drop(driver.refresh_registrations().await) });
-    }
-
-    // The other keys are kept only in memory, so a peer that has restarted has none.
+    // The keys are kept only in memory, so a peer that has restarted has none.
     if !node.token_keys.is_empty() {
         let host = node.host.clone();
         host.spawn_until_stop("token keys", async move { node.token_keys.exchange(&peer).await });

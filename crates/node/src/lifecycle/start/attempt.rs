@@ -5,7 +5,7 @@ use super::database::{ClusterBinding, Database};
 use super::facts::{BucketView, Findings, Inquiry};
 use super::owner::OwnerCheck;
 use super::plan::{Disk, Owner, Plan};
-use super::{Opened, damaged, empty_disks};
+use super::{Opened, damaged, empty_disks, older_nodes};
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::guard::{BucketGuard, KnownBucket};
@@ -14,12 +14,12 @@ use crate::cluster::registrations::add_lacking;
 use crate::cluster::{encryption, name};
 use crate::error::StartError;
 use crate::host::random::random_128;
-use crate::lifecycle::background::feature_level;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::abortable;
 use netsy_api::ids::{ChunkSeq, LogIndex, Session};
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::encryption::{KeyObject, KeyedBucket, Keyring};
 use netsy_bucket::log::ObjectLog;
@@ -99,7 +99,7 @@ impl Attempt {
         }
 
         // Only a node that could start from its disk limits its wait for the bucket.
-        if attempt.disk() != Disk::Dependent && attempt.can_do_without_bucket() {
+        if attempt.usable_disk() != Disk::Dependent && attempt.can_do_without_bucket() {
             attempt.deadline = Some(Instant::now() + settings.bucket_wait);
         }
         Ok(attempt)
@@ -111,7 +111,7 @@ impl Attempt {
     /// after a load that finds the database damaged, which it reports as `None`.
     pub(super) async fn run(mut self) -> Result<Opened, StartFailure> {
         'gather: loop {
-            let mut access = self.access(self.expected_bucket())?;
+            let access = self.access(self.expected_bucket())?;
             access.store.guard.admit();
 
             // There is no view if the bucket could not be read.
@@ -119,7 +119,7 @@ impl Attempt {
 
             loop {
                 match (findings.facts.plan(), &view) {
-                    (Plan::Register, Some(view)) => match self.register(&mut access, view).await {
+                    (Plan::Register, Some(view)) => match self.register(&access, view).await {
                         Ok(registrations) => match self.load(access, view.manifest.clone(), registrations).await? {
                             Some(opened) => return Ok(opened),
                             None => continue 'gather,
@@ -200,6 +200,17 @@ impl Attempt {
         let is_voter = cache.manifest.voters.iter().any(|voter| voter.incarnation == identity.incarnation);
         let may_vote = is_voter || binding.holds_delegation || self.settings.keeps_vote();
         if may_vote && self.can_do_without_bucket() { Disk::Voter } else { Disk::Follower }
+    }
+
+    /// Like [`Self::disk`], but a node of a cluster below its own feature level depends on the bucket, through which it
+    /// finds older nodes (R33).
+    fn usable_disk(&self) -> Disk {
+        let is_below_level =
+            self.cache.as_ref().is_some_and(|cache| cache.manifest.feature_level() < FeatureLevel::MIN);
+        match self.disk() {
+            Disk::Voter | Disk::Follower if is_below_level => Disk::Dependent,
+            disk => disk,
+        }
     }
 
     /// Handles to the bucket for a new session. Their requests fail until their guard admits them, and again once the
@@ -290,7 +301,7 @@ impl Attempt {
         };
 
         // The disk is judged last, because the examination may have opened the database.
-        findings.facts.disk = self.disk();
+        findings.facts.disk = self.usable_disk();
         Ok((view, findings))
     }
 
@@ -369,6 +380,10 @@ impl Attempt {
             );
         }
 
+        // This precedes the opening of the database, which may migrate it: after a refusal, the earlier binary must start.
+        if !self.is_rebuilt {
+            self.limit().run(older_nodes::check(&self.settings, &access.store)).await?;
+        }
         self.open_database().await?;
 
         // Before the rebuild, this attempt has already found that no live process has the node's name.
@@ -439,14 +454,10 @@ impl Attempt {
 
     /// Makes the last checks, and writes this process's registration. Returns all registrations, which are read here
     /// because loading the database is slow.
-    async fn register(&mut self, access: &mut Access, view: &BucketView) -> Result<Vec<Registration>, StartFailure> {
+    async fn register(&mut self, access: &Access, view: &BucketView) -> Result<Vec<Registration>, StartFailure> {
         let settings = &self.settings;
         let manifest = view.manifest.as_ref();
-        feature_level::admit(&mut access.store, &settings.config, manifest, &view.registrations)?;
-
         let store = &access.store;
-        let is_new_cluster = manifest.is_none();
-        encryption::check_level(store, is_new_cluster)?;
         if let Some(cached_manifest) = &self.recalled {
             encryption::recall(store, cached_manifest);
         }

@@ -4,7 +4,6 @@ use super::Opened;
 use crate::api::Node;
 use crate::cluster::convert::elections_of;
 use crate::cluster::founding::has_formed;
-use netsy_bucket::control::elections;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_protocol::delegation::Elections;
 use std::time::Duration;
@@ -19,13 +18,10 @@ pub(super) fn check(opened: &Opened) -> bool {
     let wanted = opened.settings.elections.or(restored).unwrap_or(opened.settings.initial_elections());
     let has_had_primary = has_formed(manifest);
 
-    // Only a new cluster takes this node's setting, and only at a feature level that lets the voters elect.
-    let store = &opened.manifest;
+    // Only a new cluster takes this node's setting.
     let actual = match manifest {
         Some(manifest) if has_had_primary => elections_of(manifest),
-        Some(_) if store.feature_level_max >= elections::LEVEL => wanted,
-        None if store.initial_feature_level >= elections::LEVEL => wanted,
-        _ => Elections::Bucket,
+        _ => wanted,
     };
 
     let is_users_choice = opened.settings.elections.is_some();
@@ -33,10 +29,9 @@ pub(super) fn check(opened: &Opened) -> bool {
         tracing::warn!(
             event = "elections_differ",
             "the cluster has elections {:?}, but this node's configuration has {:?}: the cluster's value applies; change it \
-             with netsy cluster set, which needs feature level {}",
+             with netsy cluster set",
             actual.name(),
-            wanted.name(),
-            elections::LEVEL
+            wanted.name()
         );
     }
 
@@ -46,12 +41,11 @@ pub(super) fn check(opened: &Opened) -> bool {
     is_restored_or_imported && actual == Elections::Voters
 }
 
-/// Switches a restored or imported cluster to elections by the voters, once its feature level allows that. Every node
+/// Switches a restored or imported cluster to elections by the voters. Every node
 /// that started before the cluster formed runs this, and whichever is Primary makes the change.
 pub(super) async fn let_voters_elect(node: Node) {
     while node.elections() != Elections::Voters {
-        let can_switch = node.is_primary() && node.feature_level() >= elections::LEVEL;
-        if can_switch {
+        if node.is_primary() {
             let outcome = tokio::time::timeout(POLL_INTERVAL, node.set_elections(Elections::Voters)).await;
             if let Ok(Err(why)) = outcome {
                 tracing::debug!(%why, "could not set replication.elections; retrying");

@@ -16,6 +16,7 @@ mod facts;
 mod first_elections;
 mod former_vote;
 mod late;
+mod older_nodes;
 mod owner;
 mod plan;
 mod register;

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A steady Elector reads the lock this often if it is alone, and otherwise twice per `leader_timeout`.
 const LOCK_READ_ALONE: Duration = Duration::from_secs(1);
 /// Time for the Elector to renew the lock once it has read a challenge.
@@ -186,15 +186,16 @@ impl<'a> OwnerCheck<'a> {
         let is_lost = |cached: &&Registration| registrations.iter().all(|stored| stored.node_id != cached.node_id);
         let mut nodes = registrations.to_vec();
         nodes.extend(self.cached.iter().filter(is_lost).cloned());
-        let mut responses = survey_cluster(self.settings, self.uid, &nodes).await;
+
+        // A cluster without an identity gets it from the first node that starts, which may have happened meanwhile.
+        let uid = if self.uid.is_some() { self.uid } else { self.store.read_identity().await? };
+        let mut responses = survey_cluster(self.settings, uid, &nodes).await;
 
         // If this process already runs from its disk, it may have responded to itself at one of its earlier URLs.
-        responses.retain(|response| {
-            response.description.as_ref().is_none_or(|responder| responder.session != self.store.session)
-        });
+        responses.retain(|response| response.description.session != self.store.session);
 
         if let Some(earlier) = earlier {
-            if responses.iter().any(|response| response.is_from(self.node)) {
+            if responses.iter().any(|response| response.description.node_id == *self.node) {
                 return Err(self.name_in_use(earlier, "it responds at its peer address", false).into());
             }
 
@@ -207,7 +208,7 @@ impl<'a> OwnerCheck<'a> {
             }
         }
 
-        let reaches_registered_node = responses.iter().any(|response| rules::vouches(response.description.as_ref()));
+        let reaches_registered_node = responses.iter().any(|response| rules::vouches(&response.description));
         if reaches_registered_node {
             return Ok(Survey::Clear);
         }
@@ -309,25 +310,15 @@ pub(super) async fn survey_cluster<'a>(
     let others = registrations.iter().filter(|node| !node.stopped && node.peer_urls.first() != own_url);
     let mut responses = survey(settings.tls(), others.collect()).await;
 
-    // Another cluster may have reused an address. A responder that reports no identity, like an older release, still
-    // counts.
-    responses.retain(|response| {
-        let responder_uid = response.description.as_ref().and_then(|description| description.cluster_uid);
-        responder_uid.is_none() || responder_uid == uid
-    });
+    // Another cluster may have reused an address.
+    responses.retain(|response| response.description.cluster_uid == uid);
     responses
 }
 
 impl Response<'_> {
-    /// Whether `node` responded. An older release sends no description, and is taken for the node registered at its
-    /// address.
-    fn is_from(&self, node: &NodeId) -> bool {
-        self.description.as_ref().map_or(&self.registration.node_id, |description| &description.node_id) == node
-    }
-
     /// Whether the responder reports a connection with the very process that wrote the registration `other`.
     fn is_connected_with(&self, other: &Registration) -> bool {
-        let mut connected = self.description.iter().flat_map(|description| &description.connected);
+        let mut connected = self.description.connected.iter();
         connected.any(|(node, session)| *node == other.node_id && other.names_process(other.incarnation, *session))
     }
 }

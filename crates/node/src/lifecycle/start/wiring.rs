@@ -57,14 +57,13 @@ use crate::write::primary::Primary;
 use crate::write::window::WINDOW_BYTES_MAX;
 use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
 use netsy_api::ids::{LogIndex, Revision, Session, Term};
-use netsy_bucket::control::elections;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
 use netsy_mvcc::WriteRequest;
 use netsy_peer::message_wire::{decode_record, decode_stamps};
+use netsy_protocol::config::STEADY_AFTER;
 use netsy_protocol::config::{Settings, Start, Stored};
-use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::step::Boot;
@@ -279,10 +278,10 @@ fn boot_engine(opened: &Opened, me: &ProcessId) -> Result<Engine, StartError> {
     let member_list = MemberList::decode(store.records().members.clone()).unwrap_or_default();
     member_list.correct(&mut nodes);
 
-    let level_lets_voters_elect = opened.manifest.initial_feature_level >= elections::LEVEL;
     let is_etcd_member = registrations.iter().any(|node| node.node_id == me.node_id && node.membership().is_some());
     let boot = Boot {
-        initial_elections: if level_lets_voters_elect { settings.initial_elections() } else { Elections::Bucket },
+        initial_elections: settings.initial_elections(),
+        steady_after: limit(STEADY_AFTER, 1_500),
         keeps_vote: settings.keeps_vote(),
         // In etcd mode, a member that stops keeps its vote while the other voters form a quorum.
         may_rest: is_etcd_member,

@@ -24,6 +24,8 @@ use super::host;
 use crate::bucket::{BucketError, Result, key_error};
 
 const LOCKS: u64 = 64;
+/// The number of the first lock file. Release 0.5.0 takes the same ones.
+const FIRST_LOCK: u64 = 64;
 /// Backoff while another process or task holds a lock.
 const LOCK_PAUSE_MIN: Duration = Duration::from_micros(100);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -217,15 +219,10 @@ impl Root {
 
     /// Serialises swaps and deletes of an object between tasks and processes.
     ///
-    /// The first lock is the same wherever a process has mounted the directory. The second depends on the absolute
-    /// path, and is the only one that releases up to `af657fd` take.
-    pub fn lock(&self, key: &str, timeout: Duration) -> io::Result<[File; 2]> {
+    /// The lock is the same wherever a process has mounted the directory.
+    pub fn lock(&self, key: &str, timeout: Duration) -> io::Result<File> {
         let began = Instant::now();
-        let by_key = self.wait_for_lock(LOCKS + lock_number(&self.key_prefix.join(key)), began, timeout)?;
-        Ok([by_key, self.wait_for_lock(lock_number(&self.path_of(key)), began, timeout)?])
-    }
-
-    fn wait_for_lock(&self, number: u64, began: Instant, timeout: Duration) -> io::Result<File> {
+        let number = FIRST_LOCK + lock_number(&self.key_prefix.join(key));
         let file = open_lock(&lock_path(&self.locks, number))?;
         let mut pause = LOCK_PAUSE_MIN;
         loop {
@@ -474,14 +471,12 @@ mod tests {
     }
 
     #[test]
-    fn the_lock_of_an_earlier_release_is_respected() {
+    fn the_lock_that_release_0_5_takes_is_respected() {
         let directory = tempfile::tempdir().expect("a directory");
         let root = Root::open(directory.path(), "", Arc::new(HostFs)).expect("a store");
         // FNV-1a of "a" is 0xaf63dc4c8601ec8c.
-        assert_eq!(lock_number(Path::new("a")), 0x0c);
-        let number = lock_number(&directory.path().join("cluster.json"));
-        let earlier = open_lock(&lock_path(&root.locks, number)).expect("a lock file");
-        earlier.lock().expect("the lock");
-        assert!(is_locked(&root, "cluster.json"));
+        let released = open_lock(&lock_path(&root.locks, 64 + 0x0c)).expect("a lock file");
+        released.lock().expect("the lock");
+        assert!(is_locked(&root, "a"));
     }
 }

@@ -143,7 +143,7 @@ impl LockHandler<'_> {
     /// What follows from how long `lock` has not been renewed. This node has missed its holder since `missed_since`.
     /// `is_sole_candidate` means that this node and the holder are the only running nodes.
     ///
-    /// A holder that has seen no fault for `steady_after` is *steady* and rarely renews, so an unchanged lock alone
+    /// A holder that has seen no fault for a while is *steady* and rarely renews, so an unchanged lock alone
     /// does not show that the holder is gone.
     fn claim_by_timeout(&self, lock: &ElectorLock, missed_since: Millis, is_sole_candidate: bool) -> Claim {
         let state = &self.failover.lock;
@@ -152,15 +152,10 @@ impl LockHandler<'_> {
         let time_unchanged_after = |start: Millis| state.read_at.saturating_sub(state.changed_at.max(start));
         let take_if = |has_expired| if has_expired { Claim::Take } else { Claim::None };
 
-        let Some(steady_after) = self.steadiness.after else {
-            // Below feature level 2, no holder is steady.
-            return take_if(time_unchanged_after(0) >= timeout);
-        };
-
         // A holder that was in contact lately misses this node too, and so has been renewing the lock since then.
         let heartbeat = state.heartbeat_from(lock.session);
         let was_heard_lately =
-            heartbeat.is_some_and(|last| self.now.saturating_sub(last.received_at) < steady_after / 2);
+            heartbeat.is_some_and(|last| self.now.saturating_sub(last.received_at) < self.steadiness.after / 2);
         let unchanged_for = time_unchanged_after(if was_heard_lately { missed_since } else { 0 });
         let has_timed_out = unchanged_for >= timeout;
         if was_heard_lately && is_sole_candidate {

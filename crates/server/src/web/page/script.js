@@ -87,7 +87,7 @@ function verdict(lines, level, warningLines = []) {
   );
 }
 
-// The conditions that are problems are in `trouble` already. A node of an earlier release reports no conditions.
+// The conditions that are problems are in `trouble` already.
 function warnings({ conditions = [] }) {
   return conditions
     .filter(({ severity }) => severity === "warning")

@@ -138,7 +138,7 @@ async fn prefixes_need_permission_to_read_every_key() {
     for (start, expected) in [("\x01", DENIED), ("\0", ALLOWED)] {
         root[0].grant(netsy_api::authpb::permission::Type::Read, start, "\0").await;
         for alice in cluster.login("alice", ALICE_PASSWORD).await {
-            for method in ["Prefixes", "Usage", "Top"].map(|name| format!("netsy.operator.Operator/{name}")) {
+            for method in ["Usage", "Top"].map(|name| format!("netsy.operator.Operator/{name}")) {
                 assert_eq!(attempt(&alice, &method).await, expected, "{method}, reading from {start:?}");
             }
         }

@@ -181,40 +181,6 @@ async fn an_unused_token_survives_a_rolling_restart() {
 }
 
 #[tokio::test]
-async fn the_stored_token_key_is_refused_once_the_cluster_is_upgraded() {
-    let Some(mut cluster) = Cluster::start("", &["--feature-level-max=2"]).await else { return };
-    let (_, alice) = cluster.enable().await;
-    let token = alice[0].token.as_ref().expect("a token");
-    for (is_upgraded, expected) in [(false, ALLOWED), (true, BAD_TOKEN)] {
-        cluster.nodes.kill_all();
-        for number in (1..=3).filter(|_| is_upgraded) {
-            cluster.nodes.node(number).options_mut().extra_args.retain(|argument| !argument.contains("feature-level"));
-        }
-        cluster.nodes.spawn();
-        for number in 1..=3 {
-            let url = cluster.nodes.node(number).url();
-            retry(60, async || {
-                let client = Client::try_connect(&url).await.map_err(|error| error.to_string())?;
-                let outcome = User::anonymous(client).with_token(token).put("w/k").await;
-                (outcome == expected).then_some(()).ok_or(outcome)
-            })
-            .await;
-        }
-    }
-}
-
-#[tokio::test]
-async fn auth_changes_are_refused_at_feature_level_1() {
-    let Some(cluster) = Cluster::start("", &["--feature-level-max=1"]).await else { return };
-    for user in &cluster.anonymous {
-        let refusal = outcome(user.send("Auth/RoleAdd", pb::AuthRoleAddRequest { name: "app".into() }).await);
-        assert!(refusal.starts_with("FailedPrecondition") && refusal.contains("NETSY_FEATURE_LEVEL_MAX"), "{refusal}");
-        let roles: pb::AuthRoleListResponse = user.call("Auth/RoleList", ()).await.expect("list");
-        assert!(roles.roles.is_empty());
-    }
-}
-
-#[tokio::test]
 async fn a_node_with_an_empty_database_lets_only_root_recover() {
     let Some(mut cluster) = Cluster::start("", &[]).await else { return };
     cluster.nodes.command(1, &["cluster", "set", "--quorum", "0"]).unwrap();

@@ -73,10 +73,3 @@ async fn history_names_writers_after_forwarding_a_failover_and_a_backup() {
     let inherited = writers(nodes, &restored).expect("history");
     assert!(!inherited.is_empty() && inherited.iter().all(|change| change.ends_with(" - -")), "{inherited:?}");
 }
-
-#[tokio::test]
-async fn no_writer_is_recorded_below_feature_level_4() {
-    let Some(cluster) = Cluster::start("", &["--feature-level-max=3"]).await else { return };
-    assert_eq!(cluster.anonymous[1].put("rw/k").await, ALLOWED);
-    await_writers(&cluster.nodes, &["PUT - -"]).await;
-}

@@ -114,25 +114,6 @@ async fn a_plan_that_fits_only_after_a_compaction_is_refused_before_its_first_co
 }
 
 #[tokio::test]
-async fn below_feature_level_5_the_keys_are_written_one_by_one_and_claims_first() {
-    let mut nodes =
-        Nodes::with(1, "", |_| ["--insecure-loopback-only", "--feature-level-max=4"].map(str::to_owned).into());
-    nodes.start().await;
-    let client = nodes.node(1).client().await;
-    let keys = ["/registry/persistentvolumeclaims/n/data", "/registry/deployments/n/web"];
-    for key in keys {
-        client.put(key, r#"{"apiVersion":"v1","kind":"K","metadata":{}}"#).await;
-    }
-    let good = client.revision().await.to_string();
-    client.delete_range(delete_range("/", "0")).await.unwrap();
-    let output = revert(&nodes, nodes.store(), &good, &[]).unwrap();
-    assert!(output.contains("stop kube-controller-manager") && output.contains("Reverted 2 keys."), "{output}");
-    let first = client.get(keys[0]).await.unwrap().mod_revision.to_string();
-    assert!(on(&nodes, &["get", keys[0], "--at", &first]).is_ok(), "each key has an entry of its own");
-    assert!(on(&nodes, &["get", keys[1], "--at", &first]).is_err());
-}
-
-#[tokio::test]
 async fn the_end_of_a_chain_of_owners_is_committed_without_its_owner_and_then_gets_it_back() {
     let (nodes, client) = started(1, "").await;
     let (claim, mut original) = ("/registry/persistentvolumeclaims/n/data", String::new());

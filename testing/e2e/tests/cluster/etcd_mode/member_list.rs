@@ -46,10 +46,9 @@ async fn member_calls_need_no_bucket() {
 }
 
 #[tokio::test]
-async fn the_first_list_has_the_changes_from_before_feature_level_5() {
+async fn the_list_in_the_log_outweighs_outdated_registrations() {
     let mut members = Members::new(1, "http", &[]);
     let nodes = format!("{}/nodes", members.storage().1.trim_start_matches("file://"));
-    members.servers[0].options_mut().env.push(("NETSY_FEATURE_LEVEL_MAX".into(), "4".into()));
     members.start().await;
     let (server, before) = (&mut members.servers[0], tempfile::tempdir().unwrap());
     let gone = add_learner(server, new_url()).await;
@@ -60,15 +59,6 @@ async fn the_first_list_has_the_changes_from_before_feature_level_5() {
     server.client().await.put("key", "value").await;
     assert_eq!(learners(server).await, expected);
 
-    server.stop().await;
-    server.options_mut().env.retain(|(name, _)| name != "NETSY_FEATURE_LEVEL_MAX");
-    server.start_again().await;
-    let has_list = || {
-        let files = ["db.sqlite3", "db.sqlite3-wal"].map(|name| std::fs::read(server.data_dir().join(name)));
-        files.iter().flatten().any(|file| file.windows(7).any(|bytes| bytes == b"member/"))
-    };
-    eventually("the log has the list", has_list).await;
-    server.client().await.put("key", "after the list").await;
     server.kill();
     std::fs::remove_dir_all(&nodes).unwrap();
     copy(before.path(), nodes.as_ref());

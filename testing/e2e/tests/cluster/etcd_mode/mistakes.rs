@@ -67,9 +67,6 @@ async fn staging_on_productions_bucket_is_refused_and_changes_nothing() {
     staging.stop().await;
     use_store(&mut staging, stores[0].path());
     let registration = || std::fs::read(stores[0].path().join("nodes/default.json")).unwrap();
-    // Production rewrites its registration once, when its feature level has risen.
-    let schema = || serde_json::from_slice::<serde_json::Value>(&registration()).unwrap()["schema_version"].as_u64();
-    eventually("the registration has its final format", || schema() >= Some(3)).await;
     for production_runs in [true, false] {
         if !production_runs {
             production.stop().await;

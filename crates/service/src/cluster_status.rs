@@ -1,13 +1,13 @@
 //! Collects a running node's status.
 
-use super::fields::{
-    Bucket, Cluster, ClusterStatus, Database, Election, Electorate, Encryption, Migration, Node, PrefixQuota,
-    Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
-};
 use crate::metrics::REQUEST_SECONDS;
 use crate::{Service, WriteSample};
 use netsy_api::ids::NodeId;
 use netsy_api::operator::MigrationView;
+use netsy_node::report::{
+    Bucket, Cluster, ClusterStatus, Database, Election, Electorate, Encryption, Migration, Node, PrefixQuota,
+    Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
+};
 use netsy_node::{
     ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Overview, Progress, Restorability, SnapshotSeen, Tolerance,
 };
@@ -56,14 +56,14 @@ impl Facts<'_> {
             time_ms: netsy_runtime::unix_time().as_millis() as u64,
             up_ms: now.up_ms,
             seen_by: overview.cluster.seen_by.as_str().to_owned(),
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             commit: None,
             cluster: self.cluster(),
             trouble: overview.problems(&self.verdict, &self.health),
             conditions: self.health.values().flat_map(|report| &report.conditions).cloned().collect(),
             slow: self.health.iter().filter_map(slow_node).collect(),
             nodes: nodes.map(|(view, progress)| self.node(view, *progress)).collect(),
-            database: Some(self.database()),
+            database: self.database(),
             writes: now.writes,
             elections: overview.elections.iter().map(election).collect(),
             bucket: self.bucket(),
@@ -96,14 +96,14 @@ impl Facts<'_> {
             elector: view.elector.as_ref().map(|id| id.as_str().to_owned()),
             quorum: view.quorum,
             copies_min: view.copies_min,
-            elections: Some(node.elections().name().to_owned()),
+            elections: node.elections().name().to_owned(),
             elects_without_bucket: node.elects_without_bucket(),
-            electorate: Some(Electorate { who: electorate.name().to_owned(), why: electorate.reason() }),
+            electorate: Electorate { who: electorate.name().to_owned(), why: electorate.reason() },
             encryption,
             migration,
             survives: known(&view.survives),
-            healthy_voters: Some(self.tolerance.healthy.len()),
-            needed_voters: Some(self.tolerance.needed),
+            healthy_voters: self.tolerance.healthy.len(),
+            needed_voters: self.tolerance.needed,
             spare_voters: self.tolerance.spare(),
             voters_confirmed: self.tolerance.is_confirmed,
             quorum_lost: view.quorum_lost.clone(),
@@ -131,8 +131,8 @@ impl Facts<'_> {
             voter_lost,
             connected: view.answers,
             stopped: view.stopped,
-            healthy: Some(healthy),
-            restart_checked_seconds_ago: Some(restart_check_age_ms.map(Duration::from_millis).map(seconds)),
+            healthy,
+            restart_checked_seconds_ago: restart_check_age_ms.map(Duration::from_millis).map(seconds),
             version: known(&view.version),
             client_urls: view.client_urls.clone(),
             log_end: progress.map(|progress| progress.held.0),
@@ -150,7 +150,7 @@ impl Facts<'_> {
             in_use_bytes: self.status.db_size_in_use,
             quota_bytes: self.status.db_quota,
             prefix_quotas: self.prefix_quotas(),
-            exempt_prefixes: Some(node.exempt_prefixes()),
+            exempt_prefixes: node.exempt_prefixes(),
             compact_revision: node.compact_revision().0.max(0),
             keys: self.overview.keys,
             leases: self.status.leases,
@@ -176,7 +176,7 @@ impl Facts<'_> {
         let verdict = Verdict {
             state: self.verdict.state.name().to_owned(),
             checked_seconds_ago: self.verdict.age.map(seconds),
-            primary_too_old: self.verdict.is_primary_too_old,
+            primary_too_old: false,
         };
         let restorable = view.restorable.map(|range| Restorable {
             from_revision: range.from.revision.0,
@@ -191,7 +191,7 @@ impl Facts<'_> {
             trouble: view.trouble.clone(),
             last_entry: view.last_index.0,
             revision: view.revision.0,
-            verdict: Some(verdict),
+            verdict,
             restorable,
             chunks_total: metrics.chunks.load(Ordering::Relaxed),
             chunk_retries_total: metrics.chunk_retries.load(Ordering::Relaxed),

@@ -3,17 +3,15 @@
 //! docs/reference/status.md describes the fields. They are never removed and never change their meaning, and they contain
 //! no client keys or values.
 //!
-//! Not here: HTTP (`netsy-server`), and polling and formatting (`netsy`).
+//! Not here: filling the fields (`netsy-service`), HTTP (`netsy-server`), and polling and formatting (`netsy`).
 
 mod all_clear;
-mod collect;
 mod fields;
 mod json;
-mod release;
-mod unreported;
 
-pub use collect::{history, of};
+pub use all_clear::NoAllClear;
 pub use fields::{
     Bucket, Cluster, ClusterStatus, Database, Election, Electorate, Encryption, Migration, Node, PrefixQuota,
     Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
 };
+pub use json::InvalidStatus;

@@ -1,11 +1,9 @@
 //! The fields of the status, in the order of its JSON.
 //!
-//! A field that an earlier release lacks is an `Option` or has a default, and `json.rs` lists the release that added it.
-//! In an `Option<Option<_>>`, `None` is such an absent field, and `Some(None)` is `null`. Names of states are strings, so
-//! that a later release can add one.
+//! Names of states are strings, so that a later release can add one.
 
-use netsy_node::Condition;
-use serde::{Deserialize, Deserializer, Serialize};
+use crate::telemetry::conditions::Condition;
+use serde::{Deserialize, Serialize};
 
 /// The cluster as one node sees it. Decode it with [`from_json`](Self::from_json), which also rejects missing fields.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -13,17 +11,14 @@ pub struct ClusterStatus {
     pub time_ms: u64,
     pub up_ms: u64,
     pub seen_by: String,
-    pub version: Option<String>,
+    pub version: String,
     pub commit: Option<String>,
     pub cluster: Cluster,
     pub trouble: Vec<String>,
-    #[serde(default)]
     pub conditions: Vec<Condition>,
-    #[serde(default)]
     pub slow: Vec<SlowNode>,
     pub nodes: Vec<Node>,
-    #[serde(default, deserialize_with = "present")]
-    pub database: Option<Database>,
+    pub database: Database,
     pub writes: Writes,
     pub elections: Vec<Election>,
     pub bucket: Bucket,
@@ -42,21 +37,16 @@ pub struct Cluster {
     pub elector: Option<String>,
     pub quorum: i32,
     pub copies_min: usize,
-    pub elections: Option<String>,
-    #[serde(default)]
+    pub elections: String,
     pub elects_without_bucket: bool,
-    pub electorate: Option<Electorate>,
+    pub electorate: Electorate,
     pub encryption: Option<Encryption>,
     pub migration: Option<Migration>,
     pub survives: Option<String>,
-    pub healthy_voters: Option<usize>,
+    pub healthy_voters: usize,
     /// `null` while the cluster could not replace its Primary.
-    #[serde(default, deserialize_with = "present")]
-    pub needed_voters: Option<Option<usize>>,
-    /// Zero from a release that does not count them.
-    #[serde(default)]
+    pub needed_voters: Option<usize>,
     pub spare_voters: usize,
-    #[serde(default)]
     pub voters_confirmed: bool,
     pub quorum_lost: Option<String>,
     pub quorum_late: Option<bool>,
@@ -65,7 +55,7 @@ pub struct Cluster {
 }
 
 /// Who may elect a Primary now.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Electorate {
     pub who: String,
     pub why: Option<String>,
@@ -105,11 +95,9 @@ pub struct Node {
     pub connected: bool,
     pub stopped: bool,
     /// `null` for a voter that would be healthy, except that it made no report.
-    #[serde(default, deserialize_with = "present")]
-    pub healthy: Option<Option<bool>>,
+    pub healthy: Option<bool>,
     /// `null` if the node has reported no restart check.
-    #[serde(default, deserialize_with = "present")]
-    pub restart_checked_seconds_ago: Option<Option<f64>>,
+    pub restart_checked_seconds_ago: Option<f64>,
     pub version: Option<String>,
     pub client_urls: Vec<String>,
     pub log_end: Option<u64>,
@@ -120,13 +108,13 @@ pub struct Node {
 }
 
 /// The responding node's database.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Database {
     pub size_bytes: u64,
     pub in_use_bytes: u64,
     pub quota_bytes: u64,
     pub prefix_quotas: Option<Vec<PrefixQuota>>,
-    pub exempt_prefixes: Option<Vec<String>>,
+    pub exempt_prefixes: Vec<String>,
     pub compact_revision: i64,
     pub keys: u64,
     pub leases: u64,
@@ -173,14 +161,12 @@ pub struct Election {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Bucket {
     pub place: String,
-    #[serde(default)]
     pub in_data_directory: bool,
     pub answered_seconds_ago: Option<f64>,
     pub trouble: Option<String>,
     pub last_entry: u64,
     pub revision: i64,
-    #[serde(default, deserialize_with = "present")]
-    pub verdict: Option<Verdict>,
+    pub verdict: Verdict,
     pub restorable: Option<Restorable>,
     pub chunks_total: u64,
     pub chunk_retries_total: u64,
@@ -193,6 +179,7 @@ pub struct Bucket {
 pub struct Verdict {
     pub state: String,
     pub checked_seconds_ago: Option<f64>,
+    /// Always false.
     pub primary_too_old: bool,
 }
 
@@ -213,9 +200,4 @@ pub struct Snapshot {
     pub rows: u64,
     pub node: String,
     pub at_ms: i64,
-}
-
-/// Leaves `None` to an absent field. Serde would also decode `null` as `None`.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
-    T::deserialize(deserializer).map(Some)
 }

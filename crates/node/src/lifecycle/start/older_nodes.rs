@@ -1,0 +1,115 @@
+//! Keeps a starting process from raising the feature level under a live node that cannot follow (R33).
+//!
+//! A registration is no evidence of life, because a node that is killed never marks its own as stopped.
+
+use super::owner::{POLL_INTERVAL, challenge_lock};
+use crate::cluster::manifest_store::ManifestStore;
+use crate::lifecycle::settings::NodeSettings;
+use crate::refusal::{Refusal, StartFailure};
+use futures::future::join_all;
+use netsy_api::ids::{Incarnation, NodeId, Session};
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration};
+use netsy_peer::DialError;
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What every release that describes itself reports.
+#[derive(Deserialize)]
+struct Responder {
+    node_id: NodeId,
+    incarnation: Incarnation,
+    session: Session,
+    #[serde(default)]
+    unregistered: bool,
+}
+
+/// Fails if the cluster is below [`FeatureLevel::MIN`], and the settings or a live node need it to stay there.
+pub(super) async fn check(settings: &NodeSettings, store: &ManifestStore) -> Result<(), StartFailure> {
+    let manifest = store.newest();
+    let max = settings.feature_level_max;
+
+    if let Some(level) = manifest.as_ref().map(ClusterManifest::feature_level)
+        && level >= FeatureLevel::MIN
+    {
+        if level > max {
+            tracing::warn!(
+                event = "feature_level_not_held",
+                current = level.0,
+                max = max.0,
+                "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
+            );
+        }
+        return Ok(());
+    }
+
+    if max < FeatureLevel::MIN {
+        return Err(Refusal::LevelTooLow(max).into());
+    }
+    refuse_live_older_node(settings, store).await
+}
+
+/// Probes the nodes that accept only lower levels. If one of them holds the elector lock, waits for it to answer a challenge.
+async fn refuse_live_older_node(settings: &NodeSettings, store: &ManifestStore) -> Result<(), StartFailure> {
+    let mut challenge: Option<(ElectorLock, Instant)> = None;
+    loop {
+        let mut older = store.registrations().await?;
+        older.retain(|node| !node.stopped && !node.is_removed() && node.feature_level_max() < FeatureLevel::MIN);
+        if older.is_empty() {
+            return Ok(());
+        }
+
+        let responses = join_all(older.iter().map(|node| responds(settings, node))).await;
+        if let Some((node, _)) = older.iter().zip(responses).find(|(_, responds)| *responds) {
+            return Err(refusal(node, "it responds at its peer address"));
+        }
+
+        let Some((lock, version)) = store.read_lock().await? else { return Ok(()) };
+        let Some(holder) = older.iter().find(|node| node.node_id == lock.node_id) else { return Ok(()) };
+        match &challenge {
+            Some((challenged, deadline)) if challenged.session == lock.session => {
+                if lock.counter != challenged.counter {
+                    return Err(refusal(holder, "it renews the elector lock"));
+                }
+                if Instant::now() >= *deadline {
+                    return Ok(());
+                }
+            }
+            _ => {
+                let timeout = settings.config.leader_timeout;
+                let deadline = challenge_lock(store, &(lock.clone(), version), &older, timeout).await?;
+                challenge = Some((lock, deadline));
+            }
+        }
+
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether an older process of `node` responds. Its address may now be that of its upgraded process, or of another node.
+async fn responds(settings: &NodeSettings, node: &Registration) -> bool {
+    let is_older_process = |responder: Responder| {
+        // The first release records no session, and sends no description either.
+        let has_session = node.feature_level_max() > FeatureLevel::FIRST;
+        let is_registered_process = has_session && node.names_process(responder.incarnation, responder.session);
+
+        // In a cluster below the level, only an older release starts without registering.
+        let runs_from_disk = responder.unregistered && responder.incarnation == node.incarnation;
+        responder.node_id == node.node_id && (is_registered_process || runs_from_disk)
+    };
+
+    // This process listens at its own address, but does not respond yet.
+    let urls = node.peer_urls.iter().filter(|url| !settings.config.advertise_peer.contains(url));
+    let probes = urls.map(|url| netsy_peer::probe(settings.tls(), url, PROBE_TIMEOUT));
+    join_all(probes).await.into_iter().any(|response| match response {
+        Ok(description) => serde_json::from_slice(&description).is_ok_and(is_older_process),
+        Err(error) => matches!(error, DialError::NoDescription { .. }),
+    })
+}
+
+fn refusal(node: &Registration, evidence: &'static str) -> StartFailure {
+    Refusal::OlderNodeRuns { node: node.node_id.clone(), level: node.feature_level_max(), evidence }.into()
+}
