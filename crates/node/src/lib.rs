@@ -89,7 +89,7 @@ pub use read::budget::{Reservation, ResponseBudget};
 pub use read::pages::RangePages;
 pub use status::overview::{BucketView, KnownBy, Overview, Progress, Restorable};
 pub use status::snapshots::SnapshotSeen;
-pub use status::{NodeStatus, report, stats};
+pub use status::{BucketTestError, NodeStatus, report, stats};
 pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};

@@ -433,7 +433,7 @@ impl Opening {
             .map_err(|e| handshake_error(e.to_string()))?
             .ok_or_else(|| handshake_error("it ended the session".to_owned()))?;
         let remote = validate_welcome(&self.slot.node_id, &self.address, self.addr, reply)?;
-        self.hub.handler.admit(&remote).await.map_err(handshake_error)?;
+        self.hub.handler.admit(&remote).await.map_err(|reason| handshake_error(reason.to_string()))?;
 
         let (calls_response, calls_send) =
             open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| handshake_error(e.to_string()))?;

@@ -1,5 +1,6 @@
 //! The interface through which a node receives its peers' messages and connection events.
 
+use std::error::Error;
 use crate::error::{DialError, Lost};
 use crate::replicate::FollowerStream;
 use bytes::Bytes;
@@ -129,7 +130,7 @@ pub enum ForwardReply {
 pub trait Handler: Send + Sync + 'static {
     /// Decides whether a process that passed the handshake belongs to this cluster. Both ends call it, and nothing of
     /// the connection is delivered before it returns. The error is logged and sent to a caller.
-    fn admit(&self, _remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
+    fn admit(&self, _remote: &Remote) -> BoxFuture<'static, Result<(), Box<dyn Error + Send + Sync>>> {
         Box::pin(std::future::ready(Ok(())))
     }
 

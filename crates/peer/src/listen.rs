@@ -435,7 +435,7 @@ impl Accepting {
             return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason, &config.software));
         }
         if let Err(reason) = self.hub.handler.admit(&remote).await {
-            return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason, &config.software));
+            return self.refuse(crate::session::refuse(refusal::Kind::Cluster, reason.to_string(), &config.software));
         }
 
         let Some(slot) = self.hub.slot_or_new(&remote.node_id) else {

@@ -79,7 +79,7 @@ pub(crate) fn validate_hello(
 
     let identity = |text: String| refuse(refusal::Kind::Identity, text, software);
     if let Some(certified) = certified {
-        check_identity(certified, &local.cluster_id, &node_id).map_err(identity)?;
+        check_identity(certified, &local.cluster_id, &node_id).map_err(|other| identity(other.to_string()))?;
     }
     if hello.to_node_id != local.node_id.as_str() {
         return Err(identity(format!(
@@ -108,13 +108,18 @@ fn too_old(node: &NodeId, software: &str) -> String {
     format!("{node} runs {software}, and its peer's release needs 0.5.0 or later: stop {node} and upgrade it")
 }
 
-/// Checks that a peer's certificate is for the node ID that it claims.
-pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &NodeId) -> Result<(), String> {
+/// A peer's certificate is not for the node ID that the peer claims.
+#[derive(Debug, thiserror::Error)]
+#[error("the certificate identifies {certified}, not netsy://{cluster_id}/peer/{node_id}: a node may only use its own node id")]
+pub(crate) struct OtherIdentity {
+    certified: Identity,
+    cluster_id: String,
+    node_id: NodeId,
+}
+
+pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &NodeId) -> Result<(), OtherIdentity> {
     if certified.role != Role::Peer || certified.cluster_id != cluster_id || certified.name != node_id.as_str() {
-        return Err(format!(
-            "the certificate identifies {certified}, not netsy://{cluster_id}/peer/{node_id}: a node may only use \
-             its own node id"
-        ));
+        return Err(OtherIdentity { certified: certified.clone(), cluster_id: cluster_id.to_owned(), node_id: node_id.clone() });
     }
     Ok(())
 }

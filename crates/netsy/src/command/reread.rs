@@ -21,7 +21,7 @@ pub fn settings_reader(
         traces::check()?;
         read()
     };
-    Some(Arc::new(move || read_all().map_err(|error| format!("{error:#}"))))
+    Some(Arc::new(move || read_all().map_err(|error| format!("{error:#}").into())))
 }
 
 /// Fails unless the `next` start could open the store. Returns its URL, unless it is one of the `own` settings, each of which

@@ -213,8 +213,8 @@ impl ControlCalls {
         let may_have_agreed = self.keeps_vote && driver.has_entries();
         match founding::may_resume(registry, peers, may_have_agreed).await {
             Ok(may_resume) => may_resume,
-            Err(why) => {
-                driver.displaced(why);
+            Err(wrong_bucket) => {
+                driver.displaced(wrong_bucket.to_string());
                 false
             }
         }

@@ -5,7 +5,7 @@ use super::broadcast::call_everywhere;
 use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
-use crate::error::{ChangeError, StartError};
+use crate::error::{ChangeError, ManifestStoreError, StartError};
 use bytes::Bytes;
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::manifest::ClusterManifest;
@@ -14,6 +14,7 @@ use netsy_bucket::verify::usage;
 use netsy_objects::layout::KeyId;
 use netsy_objects::{Bucket, BucketError};
 use netsy_peer::ForwardReply;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,19 +124,30 @@ pub(crate) async fn load_current_keys(keyring: Arc<Keyring>) {
 /// Makes every voter and connected peer unwrap the key. The error names each node that could not.
 pub(crate) async fn load_everywhere(registry: &Registry, peers: &PeerLinks, id: KeyId) -> Result<(), ChangeError> {
     let request = Bytes::from(id.to_string());
-    let own_problem = async { load(&registry.store, &request).await.err() };
+    let own_problem = async { load(&registry.store, &request).await.err().map(|error| error.to_string()) };
     call_everywhere(registry, peers, PeerCall::LoadKey, request.clone(), own_problem).await
 }
 
 /// Handles [`PeerCall::LoadKey`]. An empty response means success.
 pub(crate) async fn serve(store: &ManifestStore, request: &[u8]) -> ForwardReply {
-    let problem = load(store, request).await.err();
+    let problem = load(store, request).await.err().map(|error| error.to_string());
     ForwardReply::Answer(problem.unwrap_or_default().into())
 }
 
-/// Unwraps the data key `id` and reads the manifest again. The error is the text of the response.
-async fn load(store: &ManifestStore, id: &[u8]) -> Result<(), String> {
-    let id = String::from_utf8_lossy(id).parse::<KeyId>().map_err(|error| error.to_string())?;
-    store.keyring.key(id).await.map_err(|error| error.reason)?;
-    store.read().await.map(drop).map_err(|error| error.to_string())
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    Id(<KeyId as FromStr>::Err),
+    #[error("{}", .0.reason)]
+    Key(#[from] BucketError),
+    #[error(transparent)]
+    Manifest(#[from] ManifestStoreError),
+}
+
+/// Unwraps the data key `id` and reads the manifest again.
+async fn load(store: &ManifestStore, id: &[u8]) -> Result<(), LoadError> {
+    let id = String::from_utf8_lossy(id).parse::<KeyId>().map_err(LoadError::Id)?;
+    store.keyring.key(id).await?;
+    store.read().await?;
+    Ok(())
 }

@@ -7,7 +7,7 @@ use crate::cluster::authority::Authority;
 use crate::cluster::description::{Description, describe_all, survey};
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::{Registry, wait_until};
-use netsy_api::ids::{ClusterUid, Term};
+use netsy_api::ids::{ClusterUid, NodeId, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::member::UNSTARTED;
 use netsy_peer::Remote;
@@ -21,6 +21,27 @@ use tokio::time::Instant;
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// The next start withdraws this node's identity from the bucket, so that the members can refill it (R20).
 const AFTER_LOSS: &str = "If they share a bucket that was emptied, start this node again";
+
+/// Why this node must stop: its members use another bucket than its `own`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WrongBucket {
+    #[error(
+        "this node uses {own}, but its members run as another cluster ({member} uses {bucket:?}, with {}): set the same bucket \
+         and prefix on every member, and move this node's data directory away",
+        self::identity(*identity)
+    )]
+    ListedElsewhere { own: String, member: NodeId, bucket: String, identity: Option<ClusterUid> },
+    #[error(
+        "this node uses {own}, but most of its cluster runs on another copy of that bucket ({elsewhere}): set the same bucket \
+         and prefix on every member. For a separate cluster, make the copy with `netsy restore`"
+    )]
+    MajorityOnCopy { own: String, elsewhere: String },
+    #[error(
+        "this member uses {own}, but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every member. A \
+         file:// path is not shared between machines. {AFTER_LOSS}"
+    )]
+    MembersElsewhere { own: String, elsewhere: String },
+}
 
 /// Whether the lists have a URL in common, ignoring trailing slashes.
 pub(crate) fn share_a_url(some: &[String], others: &[String]) -> bool {
@@ -112,7 +133,7 @@ impl Founders {
 ///
 /// Where the voters elect, the members may also have resumed from their disks, which the bucket does not show (R21). A node
 /// that `may_have_agreed` to that in an earlier process does not remember whether it did.
-pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, String> {
+pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, WrongBucket> {
     let registrations = registry.known_registrations();
     let connected = peers.connected();
     let could_run = |node: &&Registration| !node.is_removed() && node.incarnation != UNSTARTED;
@@ -186,25 +207,23 @@ fn fail_if_listed_by_other_cluster(
     registry: &Registry,
     nodes: &[&Registration],
     other: &Description,
-) -> Result<(), String> {
+) -> Result<(), WrongBucket> {
     let this_node = nodes.iter().find(|node| node.node_id == registry.me.node_id);
     let lists_this_node = this_node.is_some_and(|node| share_a_url(&node.peer_urls, &other.member_urls));
     if other.formed && lists_this_node {
-        return Err(format!(
-            "this node uses {}, but its members run as another cluster ({} uses {:?}, with {}): set the same \
-             bucket and prefix on every member, and move this node's data directory away",
-            own_store(registry),
-            other.node_id,
-            other.store,
-            identity(other.cluster_uid)
-        ));
+        return Err(WrongBucket::ListedElsewhere {
+            own: own_store(registry),
+            member: other.node_id.clone(),
+            bucket: other.store.clone(),
+            identity: other.cluster_uid,
+        });
     }
     Ok(())
 }
 
 /// Warns of the nodes that run `on_a_copy` of this node's bucket. Fails instead if most of the cluster's `node_count` nodes
 /// use another bucket URL, because this node is then on the wrong side.
-fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_count: usize) -> Result<(), String> {
+fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_count: usize) -> Result<(), WrongBucket> {
     let store = registry.store.describe();
     let elsewhere: Vec<_> = on_a_copy.iter().map(|other| format!("{} uses {:?}", other.node_id, other.store)).collect();
     let elsewhere = elsewhere.join(", ");
@@ -212,10 +231,7 @@ fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_cou
     let at_other_url = on_a_copy.iter().filter(|other| other.store != store).count();
     let is_majority_elsewhere = at_other_url * 2 > node_count;
     if is_majority_elsewhere {
-        return Err(format!(
-            "this node uses {store}, but most of its cluster runs on another copy of that bucket ({elsewhere}): set the same \
-             bucket and prefix on every member. For a separate cluster, make the copy with `netsy restore`"
-        ));
+        return Err(WrongBucket::MajorityOnCopy { own: store, elsewhere });
     }
 
     tracing::warn!(
@@ -229,7 +245,7 @@ fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_cou
 
 /// Reports the missing members until the cluster has elected its first Primary. Fails if the cluster cannot form in this
 /// node's bucket. `named` are the URLs in `NETSY_PEERS`.
-pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named: Vec<String>) -> Result<(), String> {
+pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named: Vec<String>) -> Result<(), WrongBucket> {
     let is_formed = || has_formed(registry.store.newest().as_ref());
     let mut reported = String::new();
     while !is_formed() {
@@ -260,11 +276,7 @@ pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named:
         let has_formed_elsewhere = foreign.iter().any(|other| other.formed);
         let is_majority_elsewhere = foreign.len() * 2 > listed;
         if !is_formed() && (has_formed_elsewhere || is_majority_elsewhere) {
-            return Err(format!(
-                "this member uses {}, but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every \
-                 member. A file:// path is not shared between machines. {AFTER_LOSS}",
-                own_store(&registry)
-            ));
+            return Err(WrongBucket::MembersElsewhere { own: own_store(&registry), elsewhere });
         }
 
         // The warning is repeated only when its content changes.

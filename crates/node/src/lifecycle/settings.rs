@@ -20,7 +20,10 @@ const CLAIM_WAIT: Duration = Duration::from_millis(1_200);
 const BUCKET_WAIT: Duration = Duration::from_secs(5);
 
 /// Reads and validates a node's settings as its next start would. Blocks.
-pub type SettingsReader = Arc<dyn Fn() -> Result<NextStart, String> + Send + Sync>;
+pub type SettingsReader = Arc<dyn Fn() -> Result<NextStart, SettingsError> + Send + Sync>;
+
+/// The error of whoever reads the settings.
+pub type SettingsError = Box<dyn std::error::Error + Send + Sync>;
 
 /// What only the running node can judge about the settings of its next start.
 #[derive(Default)]

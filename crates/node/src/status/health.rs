@@ -116,7 +116,7 @@ impl Node {
 
         let disk_fault = full_disk(node).or(node.state.stall.hung_disk());
         NodeHealth {
-            unfit: damage(self).or(self.status().ready.err()).or(disk_fault),
+            unfit: damage(self).or(self.status().unready).or(disk_fault),
             problems: node.conditions.problems(),
             refusing_quotas: node.log_thread.overdraft.refusing(),
             slow: node.latency.slowness().map(|slowness| slowness.to_string()),

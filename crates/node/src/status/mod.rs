@@ -11,6 +11,7 @@ pub(crate) mod snapshots;
 pub mod stats;
 pub(crate) mod tolerance;
 
+use crate::error::StartError;
 use crate::api::Node;
 use crate::upkeep::verdict::is_inside;
 use netsy_api::ids::{LogIndex, Term};
@@ -19,6 +20,15 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 const BUCKET_TESTS_MAX: usize = 3;
+
+/// Why the bucket has failed a test.
+#[derive(Debug, thiserror::Error)]
+pub enum BucketTestError {
+    #[error(transparent)]
+    Request(#[from] StartError),
+    #[error("it lacks the manifest, the end of the log or this node's registration")]
+    Incomplete,
+}
 
 /// What Status and health checks report.
 #[derive(Clone, Debug)]
@@ -43,8 +53,8 @@ pub struct NodeStatus {
     pub keys: u64,
     /// The number of leases.
     pub leases: u64,
-    /// Whether the node is ready, or the reason why not.
-    pub ready: Result<(), String>,
+    /// Why the node is not ready, if it is not.
+    pub unready: Option<String>,
     /// Set if object storage is unreachable while this node needs it, or if this node cannot store what it reads from
     /// there.
     pub storage_missed: Option<String>,
@@ -104,7 +114,7 @@ impl Node {
             alarms: store.alarms(),
             keys: store.live_key_count() as u64,
             leases: store.lease_count() as u64,
-            ready: if stopping { Err("the node is stopping".into()) } else { fault.map_or(Ok(()), Err) },
+            unready: if stopping { Some("the node is stopping".into()) } else { fault },
             missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
             storage_missed,
             quorum_lost: lost.map(|(text, _)| text),
@@ -117,14 +127,14 @@ impl Node {
     }
 
     /// Reads, lists and writes the bucket now. An idle node may not have written for minutes, so it knows of no fault.
-    pub async fn test_bucket(&self) -> Result<(), String> {
+    pub async fn test_bucket(&self) -> Result<(), BucketTestError> {
         // A test fails if another one rewrites this node's registration meanwhile.
         for _ in 0..BUCKET_TESTS_MAX {
-            if self.0.driver.is_bucket_usable().await.map_err(|error| error.to_string())? {
+            if self.0.driver.is_bucket_usable().await? {
                 return Ok(());
             }
         }
-        Err("it lacks the manifest, the end of the log or this node's registration".to_owned())
+        Err(BucketTestError::Incomplete)
     }
 
     /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object

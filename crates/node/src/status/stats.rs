@@ -204,7 +204,7 @@ impl Node {
             return Health::Loading;
         }
         let led = node.driver.role().has_leader();
-        if led && self.status().ready.is_ok() { Health::Healthy } else { Health::Degraded }
+        if led && self.status().unready.is_none() { Health::Healthy } else { Health::Degraded }
     }
 }
 

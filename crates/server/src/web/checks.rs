@@ -76,7 +76,7 @@ impl Check {
                     Ok(())
                 }
             }
-            Self::Storage => service.node().status().ready.map_err(|why| Failure::Storage(why.to_string())),
+            Self::Storage => service.node().status().unready.map_or(Ok(()), |why| Err(Failure::Storage(why))),
         }
     }
 }

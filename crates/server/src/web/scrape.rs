@@ -121,7 +121,7 @@ fn node(service: &Service, page: &mut Page) {
         let active = status.alarms.iter().filter(|(_, found)| *found == kind).count();
         page.sample(&[("alarm", alarm_name(kind))], active);
     }
-    page.gauge("netsy_ready", "Whether the node can serve.", u8::from(status.ready.is_ok()));
+    page.gauge("netsy_ready", "Whether the node can serve.", u8::from(status.unready.is_none()));
 
     page.head(MetricType::GAUGE, "etcd_server_version", "The etcd version reported to clients.");
     page.sample(&[("server_version", versions::of(service.node()).server)], 1);

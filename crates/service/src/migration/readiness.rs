@@ -51,7 +51,9 @@ async fn check_conditions(service: &Service, requested: Instant) -> Result<(), M
 
 async fn check_nodes(node: &Node) -> Result<(), MigrationError> {
     let status = node.status();
-    status.ready.map_err(MigrationError::Refused)?;
+    if let Some(why) = status.unready {
+        return Err(MigrationError::Refused(why));
+    }
     if !status.alarms.is_empty() {
         return refuse("netsy has an alarm: see `netsy status`");
     }
@@ -91,7 +93,7 @@ async fn check_bucket(node: &Node) -> Result<(), MigrationError> {
         }
         let verdict = node.restorability().await;
         match verdict.state {
-            RestoreState::Restorable => return node.test_bucket().await.or_else(unusable),
+            RestoreState::Restorable => return node.test_bucket().await.or_else(|error| unusable(error.to_string())),
             RestoreState::Unknown if began.elapsed() < VERDICT_WAIT_MAX => sleep(VERDICT_POLL_INTERVAL).await,
             RestoreState::Unknown => return refuse("netsy's bucket has not been checked: see `netsy status --check`"),
             _ => return refuse(format!("netsy's bucket is not restorable: {}", verdict.problems.join("; "))),

@@ -1,5 +1,6 @@
 //! Judges the settings of a node's next start by what the running node knows about its cluster.
 
+use crate::lifecycle::settings::SettingsError;
 use crate::api::Components;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
@@ -40,7 +41,7 @@ enum Mismatch {
 }
 
 /// Why this node could not come back with the settings that were `read`.
-pub(super) async fn obstacle(node: &Components, read: Result<NextStart, String>) -> Option<Finding> {
+pub(super) async fn obstacle(node: &Components, read: Result<NextStart, SettingsError>) -> Option<Finding> {
     let finding = |subject: &str, message: &str, error: String| Finding {
         // The error may quote a file.
         private_error: Some(error),
@@ -51,7 +52,7 @@ pub(super) async fn obstacle(node: &Components, read: Result<NextStart, String>)
     let next_start = match read {
         Ok(next_start) => next_start,
         Err(error) => {
-            return Some(finding("settings", UNUSABLE, error));
+            return Some(finding("settings", UNUSABLE, error.to_string()));
         }
     };
 

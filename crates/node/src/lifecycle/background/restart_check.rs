@@ -3,6 +3,7 @@
 //! Open connections and loaded files hide what a start needs. So this task reads the files again, and opens new
 //! connections, with the functions that a start uses. It makes no request to the bucket or to a key service.
 
+use crate::lifecycle::settings::SettingsError;
 use super::next_start;
 use crate::api::{Components, Node};
 use crate::cluster::description::{DescribeError, Description, probe};
@@ -70,7 +71,7 @@ async fn check_files(node: &Components, files: &StartFiles) -> bool {
 
 struct ReadFiles {
     /// `None` if the settings cannot be read again.
-    settings: Option<Result<NextStart, String>>,
+    settings: Option<Result<NextStart, SettingsError>>,
     unusable_certificates: Vec<Finding>,
     expiring_certificates: Vec<Finding>,
 }

@@ -232,7 +232,7 @@ mod tests {
         eventually("the disk to be full", || node.metrics().local_fault().is_some()).await;
         // This takes several retries of the commit, and none of them may give the all-clear.
         eventually("writes to be refused", || {
-            assert!(node.metrics().local_fault().is_some() && node.status().ready.is_err());
+            assert!(node.metrics().local_fault().is_some() && node.status().unready.is_some());
             node.refuses_writes()
         })
         .await;
@@ -243,7 +243,7 @@ mod tests {
         other.execute_batch("BEGIN IMMEDIATE; DROP TRIGGER no_space; COMMIT").expect("freed");
         drop(other);
         written.await.expect("no panic").expect("the write that waited");
-        eventually("writes to be accepted", || !node.refuses_writes() && node.status().ready.is_ok()).await;
+        eventually("writes to be accepted", || !node.refuses_writes() && node.status().unready.is_none()).await;
         node.finish().await;
     }
 
@@ -272,7 +272,7 @@ mod tests {
         let next = a.revision().next();
         let waited = tokio::time::timeout(Duration::from_secs(60), b.wait_revision(next)).await;
         assert!(matches!(waited, Ok(Err(NodeError::Database(_)))), "{waited:?}");
-        assert!(b.stall().is_some() && b.status().ready.is_err());
+        assert!(b.stall().is_some() && b.status().unready.is_some());
         assert_eq!(a.stall(), None);
         disk.resume().await;
         eventually("the stall to end", || b.stall().is_none()).await;

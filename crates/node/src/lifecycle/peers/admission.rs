@@ -25,6 +25,30 @@ const SLOW_READ: Duration = Duration::from_millis(300);
 /// How long a peer that the bucket cannot confirm gets to report its boot counter. Its registered address may be outdated.
 const BOOT_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// Why a peer may not connect. Both nodes log it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotAdmitted {
+    #[error("{0} has been permanently removed from the cluster")]
+    Removed(NodeId),
+    #[error(
+        "this process of {peer} is not registered in {bucket}, the bucket of {me}: it uses another bucket or a copy, or a \
+         newer process has replaced it"
+    )]
+    Unregistered { peer: NodeId, me: NodeId, bucket: String },
+    #[error(
+        "another database has registered as {0}, and this process does not respond at the registered address: let it reach \
+         the bucket"
+    )]
+    Replaced(NodeId),
+    #[error(
+        "{peer} runs on an older copy of its data directory: that has had {boot} starts, but {me} knows of more. Start it on \
+         its current disk, or move the data directory away so that it rebuilds once the bucket works"
+    )]
+    Backup { peer: NodeId, me: NodeId, boot: u64 },
+    #[error("{me} cannot read a registration of {peer} in {bucket}: that node uses another bucket, or the bucket is unavailable")]
+    Unknown { peer: NodeId, me: NodeId, bucket: String },
+}
+
 /// The last process of each node that the bucket confirmed, so that reconnecting needs no bucket.
 #[derive(Default)]
 pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
@@ -32,7 +56,7 @@ pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
 impl Admission {
     /// Fails unless the peer process `remote` may connect. Only a process that a registration has confirmed is
     /// remembered; any other is checked again whenever it reconnects.
-    pub(crate) async fn check(&self, node: &Components, remote: &Remote) -> Result<(), String> {
+    pub(crate) async fn check(&self, node: &Components, remote: &Remote) -> Result<(), NotAdmitted> {
         let was_confirmed = self.0.lock().get(&remote.node_id) == Some(&remote.session);
         if was_confirmed {
             return Ok(());
@@ -73,7 +97,7 @@ impl Applicant<'_> {
     /// Fails unless the connecting peer belongs to this cluster. Normally the registration under its name must name its
     /// very process. A known database can also be admitted if it runs without the bucket, or if the bucket cannot
     /// confirm it.
-    async fn admit(&self) -> Result<Admitted, String> {
+    async fn admit(&self) -> Result<Admitted, NotAdmitted> {
         let registry = &self.node.registry;
         let name = &self.remote.node_id;
         let database = self.remote.incarnation;
@@ -86,7 +110,7 @@ impl Applicant<'_> {
                 return Ok(Admitted::ByRegistration);
             }
             if known.is_removed() {
-                return Err(format!("{name} has been permanently removed from the cluster"));
+                return Err(NotAdmitted::Removed(name.clone()));
             }
         }
 
@@ -142,16 +166,11 @@ impl Applicant<'_> {
 
     /// Checks a peer under whose name the bucket has `stored` another process. The peer must report that it started
     /// without the bucket: if it has registered, it did so in another bucket or has been replaced since.
-    async fn admit_unregistered(&self, stored: &Registration) -> Result<Admitted, String> {
+    async fn admit_unregistered(&self, stored: &Registration) -> Result<Admitted, NotAdmitted> {
         let registry = &self.node.registry;
         let Some(peer) = self.describe(stored).await.filter(|peer| peer.unregistered) else {
-            let name = &self.remote.node_id;
-            let me = &registry.me.node_id;
-            return Err(format!(
-                "this process of {name} is not registered in {}, the bucket of {me}: it uses another bucket or a \
-                 copy, or a newer process has replaced it",
-                registry.store.describe()
-            ));
+            let (peer, me) = self.names();
+            return Err(NotAdmitted::Unregistered { peer, me, bucket: registry.store.describe() });
         };
 
         self.check_boot(Some(peer.boot), Some(stored))?;
@@ -166,7 +185,7 @@ impl Applicant<'_> {
         &self,
         rival: Option<Registration>,
         mut description: Option<Description>,
-    ) -> Result<Admitted, String> {
+    ) -> Result<Admitted, NotAdmitted> {
         // A rival's registration matters only if it replaced the peer's, because it then carries the peer's boot
         // counter.
         let replacement = rival.filter(|rival| rival.names_database(self.remote.incarnation));
@@ -182,11 +201,7 @@ impl Applicant<'_> {
         // A database that was replaced must show by its boot counter that it is no backup.
         let boot = description.map(|peer| peer.boot);
         if replacement.is_some() && boot.is_none() {
-            let name = &self.remote.node_id;
-            return Err(format!(
-                "another database has registered as {name}, and this process does not respond at the registered \
-                 address: let it reach the bucket"
-            ));
+            return Err(NotAdmitted::Replaced(self.remote.node_id.clone()));
         }
 
         self.check_boot(boot, replacement.as_ref())?;
@@ -223,7 +238,7 @@ impl Applicant<'_> {
     /// Refuses a peer that runs on a restored backup, which has forgotten its promises (R11). A backup's `boot` counter
     /// is lower than that in the registration that this node remembers, or in the bucket's, which is `stored`. An
     /// unknown counter passes.
-    fn check_boot(&self, boot: Option<u64>, stored: Option<&Registration>) -> Result<(), String> {
+    fn check_boot(&self, boot: Option<u64>, stored: Option<&Registration>) -> Result<(), NotAdmitted> {
         let Some(boot) = boot else { return Ok(()) };
         let mut registrations = self.known.iter().chain(stored);
         let is_backup =
@@ -232,17 +247,14 @@ impl Applicant<'_> {
             return Ok(());
         }
 
-        Err(format!(
-            "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of more. Start it \
-             on its current disk, or move the data directory away so that it rebuilds once the bucket works",
-            self.remote.node_id, self.node.registry.me.node_id
-        ))
+        let (peer, me) = self.names();
+        Err(NotAdmitted::Backup { peer, me, boot })
     }
 
     /// Accepts a peer that this node knows from the manifest, from an earlier `registration`, or as a voter to which
     /// elections are delegated. Such a peer must be able to rejoin while the bucket is unreachable or has lost its
     /// registration.
-    fn check_known(&self, registration: Option<&Registration>) -> Result<(), String> {
+    fn check_known(&self, registration: Option<&Registration>) -> Result<(), NotAdmitted> {
         let Components { registry, peers, .. } = self.node;
         let remote = self.remote;
 
@@ -261,11 +273,12 @@ impl Applicant<'_> {
             return Ok(());
         }
 
-        Err(format!(
-            "{} cannot read a registration of {} in {}: that node uses another bucket, or the bucket is unavailable",
-            registry.me.node_id,
-            remote.node_id,
-            registry.store.describe()
-        ))
+        let (peer, me) = self.names();
+        Err(NotAdmitted::Unknown { peer, me, bucket: registry.store.describe() })
+    }
+
+    /// The IDs of the peer and of this node.
+    fn names(&self) -> (NodeId, NodeId) {
+        (self.remote.node_id.clone(), self.node.registry.me.node_id.clone())
     }
 }

@@ -1,5 +1,6 @@
 //! Routes incoming peer traffic to the node's components.
 
+use std::error::Error;
 use super::admission::Admission;
 use crate::api::{Components, Node};
 use crate::cluster::authority::Authority;
@@ -115,12 +116,12 @@ fn sync_token_keys(node: Arc<Components>, peer: NodeId) {
 }
 
 impl Handler for PeerHandler {
-    fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
+    fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), Box<dyn Error + Send + Sync>>> {
         // Without a node, nothing that arrives has an effect.
         let Some(node) = self.node.upgrade() else { return ready(Ok(())).boxed() };
         let admission = self.admission.clone();
         let remote = remote.clone();
-        async move { admission.check(&node, &remote).await }.boxed()
+        async move { Ok(admission.check(&node, &remote).await?) }.boxed()
     }
 
     fn cluster_uid(&self) -> Option<ClusterUid> {

@@ -336,7 +336,7 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
 
     let founding = founding::watch(registry.clone(), peers.clone(), settings.peers.clone());
     let halted = driver.clone();
-    host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
+    host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why.to_string())) });
 
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("latencies", node.latency.clone().run());
