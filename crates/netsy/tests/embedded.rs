@@ -5,13 +5,13 @@ mod timing;
 
 use netsy::pb::{
     AuthEnableResponse, AuthUserAddRequest, AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
+    PutRequest, RangeRequest, WatchCreateRequest,
 };
-use netsy::pb::{PutRequest, RangeRequest, WatchCreateRequest};
 use netsy::{Builder, Code, Embedded, Error, Request};
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use timing::{eventually, wait_for};
+use timing::wait_for;
 
 fn builder(directory: &Path, name: &str) -> Builder {
     let bucket = directory.join("bucket");

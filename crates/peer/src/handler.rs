@@ -1,6 +1,5 @@
 //! The interface through which a node receives its peers' messages and connection events.
 
-use std::error::Error;
 use crate::error::{DialError, Lost};
 use crate::replicate::FollowerStream;
 use bytes::Bytes;
@@ -8,6 +7,7 @@ use futures::future::BoxFuture;
 use netsy_api::ids::{ClusterUid, Incarnation, NodeId, Session};
 use netsy_api::peer::{CallStatus, NotRun};
 use std::collections::HashMap;
+use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

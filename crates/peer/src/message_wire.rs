@@ -4,8 +4,7 @@ use crate::engine_wire::{self, InvalidMessage};
 use crate::{delegation_wire, witness_wire};
 use bytes::Bytes;
 use netsy_api::ids::Term;
-use netsy_protocol::message::Message;
-use netsy_protocol::step::PeerMessage;
+use netsy_protocol::message::{Message, PeerMessage};
 use prost::Message as _;
 
 pub use crate::delegation_wire::{decode_record, encode_record};

@@ -1,13 +1,12 @@
 //! The public handles to this node's peers. Start reading here.
 
 use crate::config::PeerConfig;
-use crate::dial;
 use crate::error::{CallError, NotSent, Outcome, SendError, StartError};
 use crate::handler::{ForwardRequest, Handler, LocalNode, Remote};
 use crate::hub::{Hub, Slot};
-use crate::listen;
 use crate::replicate::PrimaryStream;
 use crate::traffic::Traffic;
+use crate::{dial, listen};
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_net::tls::{Expiry, PeerTls};

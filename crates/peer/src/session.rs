@@ -110,7 +110,9 @@ fn too_old(node: &NodeId, software: &str) -> String {
 
 /// A peer's certificate is not for the node ID that the peer claims.
 #[derive(Debug, thiserror::Error)]
-#[error("the certificate identifies {certified}, not netsy://{cluster_id}/peer/{node_id}: a node may only use its own node id")]
+#[error(
+    "the certificate identifies {certified}, not netsy://{cluster_id}/peer/{node_id}: a node may only use its own node id"
+)]
 pub(crate) struct OtherIdentity {
     certified: Identity,
     cluster_id: String,
@@ -119,7 +121,11 @@ pub(crate) struct OtherIdentity {
 
 pub(crate) fn check_identity(certified: &Identity, cluster_id: &str, node_id: &NodeId) -> Result<(), OtherIdentity> {
     if certified.role != Role::Peer || certified.cluster_id != cluster_id || certified.name != node_id.as_str() {
-        return Err(OtherIdentity { certified: certified.clone(), cluster_id: cluster_id.to_owned(), node_id: node_id.clone() });
+        return Err(OtherIdentity {
+            certified: certified.clone(),
+            cluster_id: cluster_id.to_owned(),
+            node_id: node_id.clone(),
+        });
     }
     Ok(())
 }

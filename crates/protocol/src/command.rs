@@ -1,11 +1,13 @@
 //! The commands that the engine issues to its driver.
 
 use crate::config::{Millis, RegisteredNode};
+use crate::delegation::{DelegationRecord, Elections, NoOp};
 use crate::event::{CallId, LocalSeq, StreamId};
 use crate::manifest::{ElectorLock, Manifest, ProcessId};
-use crate::message::{Hello, Message, ToPrimary, ToReplica};
+use crate::message::{Hello, PeerMessage, ToPrimary, ToReplica};
 use crate::read::ReadId;
 use crate::rejection::Rejection;
+use crate::witness::Stamp;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Revision, Session, Term};
 
 /// An operation on the local database.
@@ -50,6 +52,8 @@ pub enum BucketCall {
         expected: Option<Nonce>,
         /// The new manifest.
         manifest: Box<Manifest>,
+        /// Who elects the Primary. `None` keeps the setting of the manifest that is replaced.
+        elections: Option<Elections>,
     },
     /// Reads `elector.json`.
     ReadLock,
@@ -188,6 +192,15 @@ pub enum Report {
     Deregistered(NodeId),
 }
 
+/// State that the local database keeps beside the promise. Each replaces the previous one of its kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// The newest stamp of each node (R11).
+    Stamps(Vec<Stamp>),
+    /// The newest delegation or revocation (R15, R16).
+    Delegation(DelegationRecord),
+}
+
 /// An action for the driver. Commands start in order, and may run concurrently unless their description says otherwise.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
@@ -196,7 +209,7 @@ pub enum Command {
         /// The recipient.
         to: NodeId,
         /// The message.
-        message: Message,
+        message: PeerMessage,
     },
     /// Queues an operation on the local database. The driver reports `LocalDone` once it is durable.
     Local {
@@ -205,6 +218,14 @@ pub enum Command {
         /// The operation.
         op: LocalOp,
     },
+    /// A local operation that stores `note`. `promised` is the current promise.
+    Note { seq: LocalSeq, promised: Term, note: Note },
+    /// A local operation that stores the first entry of a term. From here on, this node acts as the Primary of that
+    /// term, and streams to replicas.
+    NoOp(NoOp),
+    /// Tests whether the bucket takes writes and has the end of the log, for the Primary of this term. Ends with
+    /// `Event::BucketTested`.
+    TestBucket(Term),
     /// Starts an object storage request.
     Store {
         /// Identifies the request in its `BucketDone`.

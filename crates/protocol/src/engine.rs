@@ -10,6 +10,8 @@
 //! process's role. Each is in the folder of its subject: `election` (R2, R4, R6, R12, section 4), `replication` (R5,
 //! R7, R8), `read` (R9), `membership` (R10, R11) and `delegation` (R15 to R18). `manifest_view` has those of R1.
 
+use crate::boot::Boot;
+use crate::command::Command;
 use crate::config::{Config, Millis, Start};
 use crate::delegation::Delegations;
 use crate::disk::Disk;
@@ -22,7 +24,7 @@ use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
 use crate::manifest_view::{ManifestRead, ManifestView};
 use crate::membership::registry::Registry;
-use crate::message::{Message, ToPrimary};
+use crate::message::{Message, PeerMessage, ToPrimary};
 use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
@@ -32,7 +34,6 @@ use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use crate::replication::watch_floor::WatchFloor;
-use crate::step::{Boot, Input, Output, PeerMessage};
 use crate::store_health::StoreHealth;
 use crate::witness::Witness;
 use netsy_api::ids::{LogIndex, NodeId, Term};
@@ -126,65 +127,23 @@ impl Engine {
         if engine.nodes.has_peers() {
             engine.nodes.publish(&mut engine.outbox);
         }
-        engine.step(now, Event::Tick.into());
+        engine.step(now, Event::Tick);
         engine
     }
 
-    /// Handles one input.
-    pub fn step(&mut self, now: Millis, input: Input) {
+    /// Handles one event.
+    pub fn step(&mut self, now: Millis, event: Event) {
         self.now = self.now.max(now);
         if self.lifecycle.ended {
             return;
         }
 
-        match input {
-            Input::Event(event) => self.on_event(event),
-            Input::Message(from, message) => self.on_peer_message(from, message),
-            Input::ManifestRead(call, state) => {
-                if let Some(purpose) = self.outbox.complete(call) {
-                    self.store.record_success(self.now);
-                    self.on_manifest_read(purpose, ManifestRead::Found(state));
-                }
-            }
-            Input::PrimaryHeard(stream) => {
-                if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
-                    current.last_heard = self.now;
-                }
-            }
-            Input::ChunkUploaded { term, seq, last } => {
-                self.store.record_success(self.now);
-                self.on_chunk_uploaded(term, seq, last);
-            }
-            Input::ChunkTaken { term, by } => self.on_chunk_taken(term, by),
-            Input::ChunkFailed(term) => self.on_chunk_failed(term),
-            Input::EntriesFrom(first) => self.log.entries_from = first,
-            Input::EntryBytes(bytes) => self.log.entry_bytes = bytes,
-            Input::Registered => self.on_registered(),
-            Input::PublishNodes => self.nodes.publish(&mut self.outbox),
-            Input::ListNodes => self.nodes.refresh_soon(self.now),
-            Input::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
-            Input::WithholdVote { node, withheld } => self.nodes.withhold_vote(node, withheld),
-            Input::SetElections(elections) => self.on_set_elections(elections),
-            Input::RewriteManifest => {
-                if let Some(primary) = &mut self.primary {
-                    primary.wanted.rewrite = true;
-                }
-            }
-            Input::StopWithBucketCheck => self.on_stop_with_bucket_check(),
-            Input::BucketChecked(term) => self.on_bucket_checked(term),
-            Input::GiveUpVote => self.config.may_rest = false,
-            Input::BucketTested { term, passed } => self.on_bucket_tested(term, passed),
-            Input::TermReused { source, term, first } => self.on_term_reused(source, term, first),
-            Input::BucketAhead(term) => self.on_bucket_ahead(term),
-            Input::Resume { delegation, promised } => self.on_resume(delegation, promised),
-            Input::MoveBucket { claim, url } => self.on_move_bucket(claim, url),
-            Input::FoundClaim(claim) => self.delegations.claim = claim,
-        }
+        self.on_event(event);
         self.end_step();
     }
 
     /// Takes the next output for the driver.
-    pub fn next_output(&mut self) -> Option<Output> {
+    pub fn next_output(&mut self) -> Option<Command> {
         self.outbox.next_output()
     }
 }
@@ -193,7 +152,7 @@ impl Engine {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Tick => self.tick(),
-            Event::Message { from, message } => self.on_message(from, message),
+            Event::Message { from, message } => self.on_peer_message(from, message),
             Event::PeerUp(node) => {
                 self.steadiness.disturb(self.now);
                 self.failover.peers.up(&node);
@@ -233,6 +192,45 @@ impl Engine {
                 self.follower.decline_snapshots(self.now);
                 self.follower_handler().send_alive();
             }
+            Event::ManifestRead(call, state) => {
+                if let Some(purpose) = self.outbox.complete(call) {
+                    self.store.record_success(self.now);
+                    self.on_manifest_read(purpose, ManifestRead::Found(state));
+                }
+            }
+            Event::PrimaryHeard(stream) => {
+                if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
+                    current.last_heard = self.now;
+                }
+            }
+            Event::ChunkUploaded { term, seq, last } => {
+                self.store.record_success(self.now);
+                self.on_chunk_uploaded(term, seq, last);
+            }
+            Event::ChunkTaken { term, by } => self.on_chunk_taken(term, by),
+            Event::ChunkFailed(term) => self.on_chunk_failed(term),
+            Event::EntriesFrom(first) => self.log.entries_from = first,
+            Event::EntryBytes(bytes) => self.log.entry_bytes = bytes,
+            Event::Registered => self.on_registered(),
+            Event::PublishNodes => self.nodes.publish(&mut self.outbox),
+            Event::ListNodes => self.nodes.refresh_soon(self.now),
+            Event::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
+            Event::WithholdVote { node, withheld } => self.nodes.withhold_vote(node, withheld),
+            Event::SetElections(elections) => self.on_set_elections(elections),
+            Event::RewriteManifest => {
+                if let Some(primary) = &mut self.primary {
+                    primary.wanted.rewrite = true;
+                }
+            }
+            Event::StopWithBucketCheck => self.on_stop_with_bucket_check(),
+            Event::BucketChecked(term) => self.on_bucket_checked(term),
+            Event::GiveUpVote => self.config.may_rest = false,
+            Event::BucketTested { term, passed } => self.on_bucket_tested(term, passed),
+            Event::TermReused { source, term, first } => self.on_term_reused(source, term, first),
+            Event::BucketAhead(term) => self.on_bucket_ahead(term),
+            Event::Resume { delegation, promised } => self.on_resume(delegation, promised),
+            Event::MoveBucket { claim, url } => self.on_move_bucket(claim, url),
+            Event::FoundClaim(claim) => self.delegations.claim = claim,
         }
     }
 

@@ -1,10 +1,12 @@
 //! The events that a driver reports to the engine.
 
 use crate::config::RegisteredNode;
+use crate::delegation::{Delegation, Elections};
 use crate::manifest::{ElectorLock, Manifest};
-use crate::message::{Hello, Message, ToPrimary, ToReplica};
+use crate::message::{Hello, PeerMessage, ToPrimary, ToReplica};
 use crate::reconcile::{Run, Runs};
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Term};
+use netsy_api::destination::Destination;
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Revision, Term};
 
 /// The sequence number of a local operation. Operations execute and become durable in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +94,7 @@ pub enum Event {
         /// The sender.
         from: NodeId,
         /// The message.
-        message: Message,
+        message: PeerMessage,
     },
     /// A connection to this peer was established.
     PeerUp(NodeId),
@@ -182,4 +184,73 @@ pub enum Event {
     CompactWanted(Revision),
     /// This node failed to write a snapshot, and delegates snapshots to another node.
     SnapshotsFailed,
+    /// A `ReadManifest` found the manifest.
+    ManifestRead(CallId, ClusterState),
+    /// The Primary of this stream is alive: part of a frame arrived, or a frame is waiting to be handled.
+    PrimaryHeard(StreamId),
+    /// Chunk `seq` of `term`, which ends at index `last`, was uploaded.
+    ChunkUploaded { term: Term, seq: ChunkSeq, last: LogIndex },
+    /// Another chunk took the next sequence number, which ends `term` (R3). `by` is that chunk's term, or `None` if it
+    /// has been garbage-collected.
+    ChunkTaken { term: Term, by: Option<Term> },
+    /// An upload of this term failed and will be retried.
+    ChunkFailed(Term),
+    /// The first index that can still be streamed to replicas.
+    EntriesFrom(LogIndex),
+    /// The average entry size in bytes, from which a Primary estimates how far behind a replica is.
+    EntryBytes(u64),
+    /// A process that started without the bucket has now registered (R11).
+    Registered,
+    /// Requests `Command::Nodes`, which is otherwise issued when the known nodes change.
+    PublishNodes,
+    /// The driver could not read the registrations, so the engine does, with retries.
+    ListNodes,
+    /// Whether `node` stays a learner after catching up. This only delays a promotion: a voter keeps its vote.
+    HoldLearner { node: NodeId, held: bool },
+    /// Whether a Primary takes the vote of `node` even while it runs, and gives it none. The driver withholds the vote
+    /// of a member that is being removed, or has been (R26).
+    WithholdVote { node: NodeId, withheld: bool },
+    /// An operator changes who elects the Primary (R10).
+    SetElections(Elections),
+    /// A Primary is to write the manifest again under R10, so that the driver can update fields that the engine does not
+    /// know. Best effort: the driver repeats it until the write is visible.
+    RewriteManifest,
+    /// Like `Event::Stop`, but the last Primary keeps its vote until `BucketChecked`.
+    StopWithBucketCheck,
+    /// The check requested in this term found that the bucket can be restored from.
+    BucketChecked(Term),
+    /// A stop is to leave the voters even if the others form a quorum, because this database will not be used again.
+    GiveUpVote,
+    /// The result of `Command::TestBucket`.
+    BucketTested { term: Term, passed: bool },
+    /// The bucket has entries or a term that the Primary of this term lacks (R28).
+    BucketAhead(Term),
+    /// The local entries of `term`, which begin at `first`, are from another election than those of `source` (R22).
+    TermReused { source: LogSource, term: Term, first: LogIndex },
+    /// The last Primary of a stopped cluster is to lead these voters, in a term after `promised` (R21).
+    Resume { delegation: Delegation, promised: Term },
+    /// An operator moves the cluster to the bucket that holds `claim` (R31).
+    MoveBucket { claim: Nonce, url: String },
+    /// The claim that this process has last found in its bucket, or that the bucket was filled under.
+    FoundClaim(Option<Nonce>),
+}
+
+/// What the engine uses of `cluster.json`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterState {
+    /// The term, the Primary and the voters.
+    pub manifest: Manifest,
+    /// Who elects the Primary.
+    pub elections: Elections,
+    /// The move that brought the cluster to this bucket (R31).
+    pub moved_here: Option<Destination>,
+}
+
+/// Where a node reads the cluster's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogSource {
+    /// The Primary of this stream.
+    Primary(StreamId),
+    /// The object log, in this call.
+    Bucket(CallId),
 }

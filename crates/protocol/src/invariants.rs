@@ -75,7 +75,6 @@ mod tests {
     use crate::event::Event;
     use crate::fixtures::start;
     use crate::replication::local_log::LocalLog;
-    use crate::step::{Input, Output};
 
     fn marks(promised: u64, applied: u64, durable: u64, end: u64, commit: Option<(u64, u64)>) -> Watermarks {
         Watermarks {
@@ -113,9 +112,9 @@ mod tests {
 
     /// Runs one step, and returns the reason if it halted the engine.
     fn step(engine: &mut Engine) -> Option<String> {
-        engine.step(1_000, Input::Event(Event::DiskTask(None)));
+        engine.step(1_000, Event::DiskTask(None));
         std::iter::from_fn(|| engine.next_output()).find_map(|output| match output {
-            Output::Command(Command::Halt(why)) => Some(why),
+            Command::Halt(why) => Some(why),
             _ => None,
         })
     }
@@ -138,7 +137,7 @@ mod tests {
     #[test]
     fn a_mutant_is_not_checked() {
         let mutant = Some(crate::mutant::Mutant::NoSeal);
-        let mut engine = Engine::boot(1_000, crate::step::Boot { mutant, ..start("a").into() });
+        let mut engine = Engine::boot(1_000, crate::boot::Boot { mutant, ..start("a").into() });
         forget_a_promise(&mut engine);
         assert_eq!(step(&mut engine), None);
     }

@@ -9,6 +9,7 @@
 #![deny(clippy::disallowed_methods, clippy::iter_over_hash_type)]
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
+pub mod boot;
 pub mod command;
 pub mod config;
 pub mod delegation;
@@ -35,7 +36,6 @@ pub mod read;
 pub mod rejection;
 mod replication;
 pub mod status;
-pub mod step;
 mod store_health;
 
 pub use membership::{quorum, witness};

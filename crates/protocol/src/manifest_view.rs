@@ -4,11 +4,10 @@ use crate::command::BucketCall;
 use crate::config::{Config, Millis};
 use crate::delegation::Elections;
 use crate::engine::Engine;
-use crate::event::BucketResult;
+use crate::event::{BucketResult, ClusterState};
 use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
-use crate::step::ClusterState;
 use netsy_api::destination::Destination;
 use netsy_api::ids::Term;
 

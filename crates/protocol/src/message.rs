@@ -4,8 +4,10 @@
 //! order until the stream breaks, and later frames of a broken stream are ignored.
 
 use crate::config::RegisteredNode;
+use crate::delegation::DelegationMessage;
 use crate::manifest::ProcessId;
 use crate::reconcile::{Run, Runs};
+use crate::witness::WitnessMessage;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Revision, Session, Term};
 
 /// A node's report of its own state, to the Elector and to each node that connects.
@@ -57,7 +59,38 @@ pub enum TransferReason {
     Refused,
 }
 
-/// A message that is sent outside the replication streams.
+/// A message outside the replication streams. It may be lost, delayed, duplicated or reordered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerMessage {
+    /// R2 to R14.
+    Core(Message),
+    /// R11.
+    Witness(WitnessMessage),
+    /// R15 to R18.
+    Delegation(DelegationMessage),
+    /// A [`Message::ReadIndexAsk`] whose sender confirms `term` for the reads that it serves (R9).
+    ConfirmingRead { id: u64, session: Session, term: Term },
+}
+
+impl From<Message> for PeerMessage {
+    fn from(message: Message) -> Self {
+        Self::Core(message)
+    }
+}
+
+impl From<WitnessMessage> for PeerMessage {
+    fn from(message: WitnessMessage) -> Self {
+        Self::Witness(message)
+    }
+}
+
+impl From<DelegationMessage> for PeerMessage {
+    fn from(message: DelegationMessage) -> Self {
+        Self::Delegation(message)
+    }
+}
+
+/// A message about elections by the Elector, reads or membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// The Elector's heartbeat.

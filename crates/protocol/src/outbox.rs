@@ -1,13 +1,13 @@
 //! The engine's outputs for the driver, in order, and the object storage calls that await a response.
 
-use crate::command::{BucketCall, Command, LocalOp, Report};
+use crate::command::{BucketCall, Command, LocalOp, Note, Report};
 use crate::config::Millis;
 use crate::delegation::{Elections, NoOp};
 use crate::event::{CallId, LocalSeq, StreamId};
 use crate::manifest::{ElectorLock, Manifest};
+use crate::message::PeerMessage;
 use crate::read::ReadId;
 use crate::replication::local_log::LocalLog;
-use crate::step::{Note, Output, PeerMessage};
 use netsy_api::ids::{ChunkSeq, NodeId, Nonce, Term};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,7 +39,7 @@ pub(crate) enum Purpose {
 
 pub(crate) struct Outbox {
     me: NodeId,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<Command>,
     /// Messages to this node itself. The engine handles them before it returns to the driver.
     loopback: VecDeque<PeerMessage>,
     calls: BTreeMap<CallId, Purpose>,
@@ -60,10 +60,10 @@ impl Outbox {
     }
 
     pub(crate) fn push(&mut self, command: Command) {
-        self.outputs.push_back(Output::Command(command));
+        self.outputs.push_back(command);
     }
 
-    pub(crate) fn next_output(&mut self) -> Option<Output> {
+    pub(crate) fn next_output(&mut self) -> Option<Command> {
         self.outputs.pop_front()
     }
 
@@ -71,7 +71,7 @@ impl Outbox {
         if *to == self.me {
             self.loopback.push_back(message.into());
         } else {
-            self.outputs.push_back(Output::Send(to.clone(), message.into()));
+            self.outputs.push_back(Command::Send { to: to.clone(), message: message.into() });
         }
     }
 
@@ -91,26 +91,28 @@ impl Outbox {
     pub(crate) fn note(&mut self, log: &mut LocalLog, note: Note) -> LocalSeq {
         let promised = log.promised();
         let (seq, _) = log.promise(promised);
-        self.outputs.push_back(Output::Note { seq, promised, note });
+        self.outputs.push_back(Command::Note { seq, promised, note });
         seq
     }
 
     pub(crate) fn no_op(&mut self, no_op: NoOp) {
-        self.outputs.push_back(Output::NoOp(no_op));
+        self.outputs.push_back(Command::NoOp(no_op));
     }
 
     pub(crate) fn test_bucket(&mut self, term: Term) {
-        self.outputs.push_back(Output::TestBucket(term));
+        self.outputs.push_back(Command::TestBucket(term));
     }
 
     /// Starts an object storage call. It is in flight until it is completed or abandoned.
     pub(crate) fn store(&mut self, purpose: Purpose, what: BucketCall) -> CallId {
-        let call = self.begin_call(purpose);
+        self.last_call = CallId(self.last_call.0 + 1);
+        let call = self.last_call;
+        self.calls.insert(call, purpose);
         self.push(Command::Store { call, what });
         call
     }
 
-    /// Starts the call that [`Output::SwapManifest`] describes.
+    /// Starts a [`BucketCall::SwapManifest`].
     pub(crate) fn swap_manifest(
         &mut self,
         purpose: Purpose,
@@ -118,14 +120,7 @@ impl Outbox {
         manifest: Manifest,
         elections: Option<Elections>,
     ) {
-        let call = self.begin_call(purpose);
-        self.outputs.push_back(Output::SwapManifest { call, expected, manifest: Box::new(manifest), elections });
-    }
-
-    fn begin_call(&mut self, purpose: Purpose) -> CallId {
-        self.last_call = CallId(self.last_call.0 + 1);
-        self.calls.insert(self.last_call, purpose);
-        self.last_call
+        self.store(purpose, BucketCall::SwapManifest { expected, manifest: Box::new(manifest), elections });
     }
 
     pub(crate) fn in_flight(&self, which: impl Fn(&Purpose) -> bool) -> bool {

@@ -16,8 +16,7 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, R
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::import::ImportRecord;
-use netsy_bucket::control::manifest::SCHEMA_VERSION;
-use netsy_bucket::control::manifest::{ClusterManifest, PrimaryId, TermRun};
+use netsy_bucket::control::manifest::{ClusterManifest, PrimaryId, SCHEMA_VERSION, TermRun};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyObject, KeyedBucket};

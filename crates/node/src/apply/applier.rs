@@ -3,9 +3,8 @@
 //! Recent entries are kept in memory; others are read back from the local database. A dedicated thread applies them, so that
 //! receipts never wait for readers. A few small entries are applied by the caller, which is faster than waking the thread.
 
-use crate::apply::AppliedState;
 use crate::apply::load::load_snapshot;
-use crate::apply::rules;
+use crate::apply::{AppliedState, rules};
 use crate::error::StartError;
 use crate::host::observation::Observation;
 use netsy_runtime::Signal;

@@ -218,8 +218,7 @@ mod tests {
     use crate::watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
     use netsy_api::ids::{LogIndex, Term, UnixMillis};
     use netsy_api::log::Entry;
-    use netsy_localdb::LogEnd;
-    use netsy_localdb::{Batch, LocalDb, OpenOptions, RestoreEnd, TermRun, Uploaded};
+    use netsy_localdb::{Batch, LocalDb, LogEnd, OpenOptions, RestoreEnd, TermRun, Uploaded};
     use netsy_mvcc::{Store, StoreConfig};
     use std::collections::VecDeque;
     use std::task::{Context, Waker};

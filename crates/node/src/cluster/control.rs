@@ -25,9 +25,8 @@ use netsy_bucket::snapshot::restore::listed_after;
 use netsy_objects::{Version, layout};
 use netsy_protocol::command::BucketCall;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::event::BucketResult;
+use netsy_protocol::event::{BucketResult, ClusterState};
 use netsy_protocol::manifest::{ElectorLock, Manifest};
-use netsy_protocol::step::ClusterState;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -100,13 +99,8 @@ pub(crate) struct ControlCalls {
 }
 
 impl ControlCalls {
-    /// Executes a coordination request. `elections` is the setting that a swap of the manifest writes.
-    pub(crate) async fn call(
-        &self,
-        request: BucketCall,
-        elections: Option<Elections>,
-        driver: &dyn ControlEvents,
-    ) -> Response {
+    /// Executes a coordination request.
+    pub(crate) async fn call(&self, request: BucketCall, driver: &dyn ControlEvents) -> Response {
         if let BucketCall::SwapManifest { manifest, .. } = &request
             && !self.may_elect(manifest, driver).await
         {
@@ -125,7 +119,7 @@ impl ControlCalls {
                 Ok(None) => Ok(BucketResult::Manifest(None)),
                 Err(error) => Err(error),
             },
-            BucketCall::SwapManifest { expected, manifest } => {
+            BucketCall::SwapManifest { expected, manifest, elections } => {
                 self.swap_manifest(expected, *manifest, elections, driver).await
             }
             BucketCall::ReadLock => self.read_lock().await,

@@ -133,7 +133,11 @@ impl Founders {
 ///
 /// Where the voters elect, the members may also have resumed from their disks, which the bucket does not show (R21). A node
 /// that `may_have_agreed` to that in an earlier process does not remember whether it did.
-pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, WrongBucket> {
+pub(crate) async fn may_resume(
+    registry: &Registry,
+    peers: &PeerLinks,
+    may_have_agreed: bool,
+) -> Result<bool, WrongBucket> {
     let registrations = registry.known_registrations();
     let connected = peers.connected();
     let could_run = |node: &&Registration| !node.is_removed() && node.incarnation != UNSTARTED;
@@ -245,7 +249,11 @@ fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_cou
 
 /// Reports the missing members until the cluster has elected its first Primary. Fails if the cluster cannot form in this
 /// node's bucket. `named` are the URLs in `NETSY_PEERS`.
-pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named: Vec<String>) -> Result<(), WrongBucket> {
+pub(crate) async fn watch(
+    registry: Arc<Registry>,
+    peers: Arc<PeerLinks>,
+    named: Vec<String>,
+) -> Result<(), WrongBucket> {
     let is_formed = || has_formed(registry.store.newest().as_ref());
     let mut reported = String::new();
     while !is_formed() {

@@ -4,7 +4,6 @@ use super::release::{Cause, Released};
 use super::rules;
 use crate::apply::AppliedState;
 use crate::apply::store::Generation;
-use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::error::{NodeError, TaskError};
 use crate::host::{Host, blocking, failpoint};
@@ -42,7 +41,6 @@ pub(crate) struct RowDeleter {
     pub(crate) state: Arc<AppliedState>,
     pub(crate) local: Arc<LocalLog>,
     pub(crate) log_thread: Arc<LogThread>,
-    pub(crate) registry: Arc<Registry>,
     pub(crate) driver: Arc<Driver>,
     pub(crate) metrics: Arc<Metrics>,
     /// The newest compaction whose rows are deleted.

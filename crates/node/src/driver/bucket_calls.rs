@@ -6,9 +6,7 @@ use crate::error::StartError;
 use crate::telemetry::faults::Subject;
 use netsy_api::ids::Term;
 use netsy_protocol::command::BucketCall;
-use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{BucketResult, CallId, Event};
-use netsy_protocol::step::Input;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -17,8 +15,7 @@ use tokio::sync::oneshot;
 const CREATE_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 impl Driver {
-    /// `elections` is the setting that a swap of the manifest writes, if it does not keep the stored one.
-    pub(super) fn begin_call(&self, call: CallId, request: BucketCall, elections: Option<Elections>) {
+    pub(super) fn begin_call(&self, call: CallId, request: BucketCall) {
         let (cancel, mut cancelled) = oneshot::channel();
         let subject = Subject::of(&request);
         self.context.health.faults.begun(subject);
@@ -33,7 +30,7 @@ impl Driver {
         self.spawn("a call to object storage", |driver| async move {
             let response = tokio::select! {
                 biased;
-                response = driver.call(call, request, elections) => response,
+                response = driver.call(call, request) => response,
                 Ok(()) = &mut cancelled, if cancellable => Response::Other(BucketResult::Unknown),
             };
 
@@ -54,8 +51,8 @@ impl Driver {
 
             driver.cancellations.lock().remove(&call);
             driver.handle(match response {
-                Response::Manifest(state) => Input::ManifestRead(call, state),
-                Response::Other(result) => Event::BucketDone { call, result }.into(),
+                Response::Manifest(state) => Event::ManifestRead(call, state),
+                Response::Other(result) => Event::BucketDone { call, result },
             });
         });
     }
@@ -65,7 +62,7 @@ impl Driver {
             let tested = driver.workers.control.test_bucket().await;
             let passed =
                 tested.inspect_err(|error| tracing::debug!(%error, "the bucket failed its test")).unwrap_or(false);
-            driver.handle(Input::BucketTested { term, passed });
+            driver.handle(Event::BucketTested { term, passed });
         });
     }
 
@@ -86,13 +83,13 @@ impl Driver {
         }
     }
 
-    async fn call(&self, call: CallId, request: BucketCall, elections: Option<Elections>) -> Response {
+    async fn call(&self, call: CallId, request: BucketCall) -> Response {
         let Workers { loader, control, .. } = &self.workers;
         Response::Other(match request {
             BucketCall::LoadLog => loader.load_log(self, call).await,
             BucketCall::CreateSeal { seq, term } => loader.create_seal(self, call, seq, term).await,
             BucketCall::CheckSeal { seq } => loader.check_seal(seq).await,
-            other => return control.call(other, elections, self).await,
+            other => return control.call(other, self).await,
         })
     }
 }

@@ -10,35 +10,23 @@ use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision, Term};
 use netsy_peer::message_wire;
-use netsy_protocol::command::{BucketCall, Command};
+use netsy_protocol::command::Command;
 use netsy_protocol::event::Event;
-use netsy_protocol::step::Output;
 use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Driver {
-    pub(super) fn execute(&self, output: Output) {
-        match output {
-            Output::Command(command) => self.execute_command(command),
-            Output::Send(to, message) => self.workers.peers.send(&to, message_wire::encode(&message)),
-            Output::SwapManifest { call, expected, manifest, elections } => {
-                self.begin_call(call, BucketCall::SwapManifest { expected, manifest }, elections);
-            }
-            Output::TestBucket(term) => self.test_bucket(term),
-            // These are in the log thread's queue.
-            Output::Note { .. } | Output::NoOp(_) => {}
-        }
-    }
-
-    fn execute_command(&self, command: Command) {
+    pub(super) fn execute(&self, command: Command) {
         let Workers { streams, peers, loader, .. } = &self.workers;
         match command {
-            Command::Local { .. } => {}
-            Command::Send { to, message } => self.execute(Output::Send(to, message.into())),
+            // These are in the log thread's queue.
+            Command::Local { .. } | Command::Note { .. } | Command::NoOp(_) => {}
+            Command::Send { to, message } => peers.send(&to, message_wire::encode(&message)),
+            Command::TestBucket(term) => self.test_bucket(term),
             Command::Nodes(nodes) => peers.set_nodes(nodes, &self.context.registry),
-            Command::Store { call, what } => self.begin_call(call, what, None),
+            Command::Store { call, what } => self.begin_call(call, what),
             Command::Abandon(call) => self.cancel_call(call),
             Command::ListAhead => loader.list_ahead(self.query(|engine, _| engine.transfer_source())),
             Command::Follow { stream, primary, hello } => {

@@ -8,9 +8,9 @@ use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{LogIndex, Nonce, Term};
 use netsy_protocol::delegation::{Delegation, Electorate, NoOp};
+use netsy_protocol::event::Event;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
-use netsy_protocol::step::Input;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -53,10 +53,6 @@ impl Driver {
         self.query(|engine, _| engine.lacks_bucket())
     }
 
-    pub(crate) fn primary_reaches_bucket(&self) -> bool {
-        self.query(|engine, now| engine.primary_reaches_bucket(now))
-    }
-
     /// Whether this node is stopping without having left the voters.
     pub(crate) fn stops_as_voter(&self) -> bool {
         self.query(|engine, _| engine.stops_as_voter())
@@ -79,7 +75,7 @@ impl Driver {
             found,
             "the bucket has writes that the voters' disks lack; stepping down"
         );
-        self.handle(Input::BucketAhead(term));
+        self.handle(Event::BucketAhead(term));
     }
 
     /// What the last Primary of a stopped cluster must know of this node before it resumes (R21).
@@ -96,11 +92,11 @@ impl Driver {
 
     /// Makes a later stop leave the voters, even in etcd mode.
     pub(crate) fn give_up_vote(&self) {
-        self.handle(Input::GiveUpVote);
+        self.handle(Event::GiveUpVote);
     }
 
     pub(crate) fn resume(&self, delegation: Delegation, promised: Term) {
-        self.handle(Input::Resume { delegation, promised });
+        self.handle(Event::Resume { delegation, promised });
     }
 
     /// This Primary's destination, once no election or revocation through an earlier bucket can succeed.
@@ -109,7 +105,7 @@ impl Driver {
     }
 
     pub(crate) fn found_claim(&self, claim: Option<Nonce>) {
-        self.handle(Input::FoundClaim(claim));
+        self.handle(Event::FoundClaim(claim));
     }
 
     /// Stops using the bucket as soon as a record names a later one. A read of the bucket then settles the matter.

@@ -20,9 +20,8 @@ use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::format::LogPoint;
 use netsy_peer::ForwardReply;
 use netsy_protocol::engine::{Creating, NotPrimary};
-use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
+use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, LogSource, StreamId};
 use netsy_protocol::message::{Hello, PrimaryHeartbeat, ToPrimary, ToReplica};
-use netsy_protocol::step::{Input, LogSource};
 use netsy_runtime::simulation::{is_mutant, observe};
 use std::sync::Arc;
 
@@ -38,13 +37,13 @@ impl LogEvents for Driver {
 
     fn durable(&self, seq: LocalSeq) {
         self.step(|engine, now| {
-            engine.step(now, Event::LocalDone(seq).into());
+            engine.step(now, Event::LocalDone(seq));
             observe(|| Observation::Durable { reported: engine.durable(), stored: self.context.local.durable_index() });
         });
     }
 
     fn first_entry_changed(&self, index: LogIndex) {
-        self.handle(Input::EntriesFrom(index));
+        self.handle(Event::EntriesFrom(index));
     }
 
     fn installing(&self) {
@@ -76,7 +75,7 @@ impl ApplyEvents for Driver {
         self.step(|engine, now| {
             self.report_watch_needs(&needs, engine, now);
             // Read under the engine's lock: one snapshot may be installed while another is applied.
-            engine.step(now, Event::Building(self.context.state.is_building()).into());
+            engine.step(now, Event::Building(self.context.state.is_building()));
         });
     }
 
@@ -88,8 +87,8 @@ impl ApplyEvents for Driver {
 impl StreamEvents for Driver {
     fn accepted(&self, stream: StreamId, hello: Hello, entry_bytes: u64) {
         self.step(|engine, now| {
-            engine.step(now, Input::EntryBytes(entry_bytes));
-            engine.step(now, Event::StreamHello { stream, hello: Box::new(hello) }.into());
+            engine.step(now, Event::EntryBytes(entry_bytes));
+            engine.step(now, Event::StreamHello { stream, hello: Box::new(hello) });
         });
     }
 
@@ -99,13 +98,13 @@ impl StreamEvents for Driver {
     }
 
     fn heard(&self, stream: StreamId) {
-        self.handle(Input::PrimaryHeard(stream));
+        self.handle(Event::PrimaryHeard(stream));
     }
 
     fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>) {
         let changes_leader = matches!(frame, ToReplica::Welcome(_) | ToReplica::Refused { .. });
         let payload = Payload { entries, ..Payload::default() };
-        self.handle_with(payload, Event::FromPrimary { stream, frame }.into());
+        self.handle_with(payload, Event::FromPrimary { stream, frame });
         if changes_leader {
             self.emit(Output::RefreshRole);
         }
@@ -142,7 +141,7 @@ impl UploadEvents for Driver {
     }
 
     fn chunk_failed(&self, term: Term) {
-        self.handle(Input::ChunkFailed(term));
+        self.handle(Event::ChunkFailed(term));
     }
 
     fn chunk_uploaded(&self, term: Term, end: &LogPoint) {
@@ -184,7 +183,7 @@ impl LoadEvents for Driver {
     }
 
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq> {
-        self.handle_with(payload, Event::LogPiece { call, piece }.into())
+        self.handle_with(payload, Event::LogPiece { call, piece })
     }
 
     fn halt(&self, why: String) {
@@ -220,18 +219,18 @@ impl ControlEvents for Driver {
 
 impl Driver {
     /// R3: the result of an upload applies only to the chunk that it was sent for.
-    fn upload_result(&self, term: Term, end: &LogPoint) -> Input {
+    fn upload_result(&self, term: Term, end: &LogPoint) -> Event {
         if is_mutant("UploadAnswerOfAnyTerm")
             && let Some(later) = self.role.acting().filter(|acting| acting.term != term)
         {
             let local = &self.context.local;
-            return Input::ChunkUploaded {
+            return Event::ChunkUploaded {
                 term: later.term,
                 seq: local.uploaded().seq.next(),
                 last: local.durable_index(),
             };
         }
-        Input::ChunkUploaded { term, seq: end.seq, last: end.last_index }
+        Event::ChunkUploaded { term, seq: end.seq, last: end.last_index }
     }
 
     pub(crate) async fn serve_last_chunk(&self, request: Bytes) -> ForwardReply {
@@ -256,7 +255,7 @@ impl Driver {
                     %why,
                     "another process is writing the object log"
                 );
-                self.handle(Input::ChunkTaken { term: primary.term, by });
+                self.handle(Event::ChunkTaken { term: primary.term, by });
             }
             UploadEnd::Failed(why) => {
                 tracing::error!(event = "log_not_writable", %why, "this node cannot write the object log");

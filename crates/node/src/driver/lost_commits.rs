@@ -9,7 +9,7 @@ use crate::host::report_files;
 use crate::host::report_files::ReportFiles;
 use crate::log::term_starts::TermStart;
 use netsy_api::ids::LogIndex;
-use netsy_protocol::step::{Input, LogSource};
+use netsy_protocol::event::{Event, LogSource};
 use std::ops::RangeInclusive;
 
 pub(crate) const LOST_COMMIT_REPORTS: ReportFiles = ReportFiles("lost-commits-");
@@ -31,7 +31,7 @@ impl Driver {
             "the cluster has elected this term twice, and this node's entries are from the other election. Was a voter's disk or \
              the bucket rolled back?"
         );
-        self.handle(Input::TermReused { source, term: own.term, first: own.index });
+        self.handle(Event::TermReused { source, term: own.term, first: own.index });
     }
 
     /// Reports the `lost` entries and ends the node, so that its database is quarantined.

@@ -45,9 +45,8 @@ use crate::write::queue::{Op, Payload, StepDown};
 use netsy_api::ids::{Revision, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
-use netsy_protocol::event::{CallId, LocalSeq};
+use netsy_protocol::event::{CallId, Event, LocalSeq};
 use netsy_protocol::rejection::Rejection;
-use netsy_protocol::step::{self, Input};
 use netsy_runtime::simulation::{self, Point, Work};
 use parking_lot::Mutex;
 use quorum_loss::QuorumLoss;
@@ -103,7 +102,7 @@ pub(crate) struct Driver {
 
 #[allow(clippy::large_enum_variant)] // Nearly all outputs are the engine's.
 enum Output {
-    Engine(step::Output),
+    Engine(Command),
     /// The voters have elected this node.
     Elected(Arc<Primary>),
     /// The log thread accepts proposals for this term.
@@ -215,13 +214,13 @@ impl Driver {
         query(&self.engine.lock(), boot_millis())
     }
 
-    fn handle(&self, input: impl Into<Input>) {
-        self.handle_with(Payload::default(), input.into());
+    fn handle(&self, event: Event) {
+        self.handle_with(Payload::default(), event);
     }
 
-    /// Like [`handle`](Self::handle), with the data that the input refers to. Returns the last local operation that results.
-    fn handle_with(&self, payload: Payload, input: Input) -> Option<LocalSeq> {
-        self.step_with(payload, |engine, now| engine.step(now, input)).1
+    /// Like [`handle`](Self::handle), with the data that the event refers to. Returns the last local operation that results.
+    fn handle_with(&self, payload: Payload, event: Event) -> Option<LocalSeq> {
+        self.step_with(payload, |engine, now| engine.step(now, event)).1
     }
 
     /// Calls the engine, and executes the resulting outputs.
@@ -253,16 +252,16 @@ impl Driver {
         while let Some(output) = engine.next_output() {
             let (seq, op) = match output {
                 _ if has_panicked => continue,
-                step::Output::Command(Command::Local { seq, op }) => (seq, payload.complete(op)),
-                step::Output::Note { seq, promised, note } => (seq, Op::Note(promised, note)),
-                step::Output::NoOp(no_op) => {
+                Command::Local { seq, op } => (seq, payload.complete(op)),
+                Command::Note { seq, promised, note } => (seq, Op::Note(promised, note)),
+                Command::NoOp(no_op) => {
                     let primary = self.primary_with(no_op);
                     push(Output::Elected(primary.clone()));
                     (no_op.seq, Op::OpenTerm(no_op, primary))
                 }
                 output => {
                     // The state is rolled back in order with the log thread's operations, or earlier.
-                    if let step::Output::Command(Command::StepDown { term, shown }) = output {
+                    if let Command::StepDown { term, shown } = output {
                         log_thread.queue_step_down(StepDown { term, applied: shown });
                         queued.wakes_log_thread |= log_thread.turns.claim_wakeup();
                     }

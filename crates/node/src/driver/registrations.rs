@@ -7,7 +7,7 @@ use crate::cluster::merge::{Merged, Update, check_listing, merge};
 use crate::driver::Driver;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
-use netsy_protocol::step::Input;
+use netsy_protocol::event::Event;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ impl Drop for WithheldVote<'_> {
         // The lock keeps a tombstone from being adopted between the two steps.
         let _in_order = self.driver.newest_listing.lock();
         let withheld = self.driver.context.registry.members().get(&self.node).is_some_and(Member::is_removed);
-        self.driver.handle(Input::WithholdVote { node: self.node.clone(), withheld });
+        self.driver.handle(Event::WithholdVote { node: self.node.clone(), withheld });
     }
 }
 
@@ -75,9 +75,9 @@ impl Driver {
         let Merged { before, after } = merge(&self.context.registry, &self.workers.peers, update);
         for member in after.known().filter(|member| member.is_etcd_member()) {
             let held = member.is_learner() || member.is_removed();
-            self.handle(Input::HoldLearner { node: member.id.clone(), held });
+            self.handle(Event::HoldLearner { node: member.id.clone(), held });
             if member.is_removed() {
-                self.handle(Input::WithholdVote { node: member.id.clone(), withheld: true });
+                self.handle(Event::WithholdVote { node: member.id.clone(), withheld: true });
             }
         }
 
@@ -95,7 +95,7 @@ impl Driver {
 
     /// While the result lives, this node as the Primary takes the vote of `node` and gives it none.
     pub(crate) fn withhold_vote(&self, node: &NodeId) -> WithheldVote<'_> {
-        self.handle(Input::WithholdVote { node: node.clone(), withheld: true });
+        self.handle(Event::WithholdVote { node: node.clone(), withheld: true });
         WithheldVote { driver: self, node: node.clone() }
     }
 
@@ -129,7 +129,7 @@ impl Driver {
                     "could not read node registrations; using the cached list"
                 );
                 registry.registrations_unavailable(Instant::now());
-                self.handle(Input::ListNodes);
+                self.handle(Event::ListNodes);
             }
         }
         registry.members()

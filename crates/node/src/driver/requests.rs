@@ -7,8 +7,8 @@ use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Nonce, Revision, Term};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
+use netsy_protocol::message::PeerMessage;
 use netsy_protocol::status::Status;
-use netsy_protocol::step::{Input, PeerMessage};
 use netsy_protocol::witness::WitnessMessage;
 use netsy_runtime::simulation::observe;
 use std::future::Future;
@@ -72,7 +72,7 @@ impl Driver {
     pub(crate) fn peer_message(&self, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Witness(message) => self.witness_message(from, message),
-            message => self.handle(Input::Message(from, message)),
+            message => self.handle(Event::Message { from, message }),
         }
     }
 
@@ -85,7 +85,7 @@ impl Driver {
         }
         let became_witnessed = self.step(|engine, now| {
             let before = engine.is_witnessed();
-            engine.step(now, Input::Message(from, message.into()));
+            engine.step(now, Event::Message { from, message: message.into() });
             !before && engine.is_witnessed()
         });
         if became_witnessed {
@@ -96,7 +96,7 @@ impl Driver {
     /// A process that started without the bucket has now registered.
     pub(crate) fn registered(&self) {
         self.context.registry.store.guard.admit();
-        self.handle(Input::Registered);
+        self.handle(Event::Registered);
     }
 
     pub(crate) fn peer_up(&self, peer: NodeId) {
@@ -109,12 +109,12 @@ impl Driver {
 
     /// Connects to the nodes that the engine announced before this node listened.
     pub(crate) fn dial_peers(&self) {
-        self.handle(Input::PublishNodes);
+        self.handle(Event::PublishNodes);
     }
 
     /// Makes the engine list the registrations, and connect to the nodes that have started.
     pub(crate) fn request_listing(&self) {
-        self.handle(Input::ListNodes);
+        self.handle(Event::ListNodes);
     }
 
     /// Whether it is this node's task to write snapshots.
@@ -139,7 +139,7 @@ impl Driver {
     }
 
     pub(crate) fn request_manifest_rewrite(&self) {
-        self.handle(Input::RewriteManifest);
+        self.handle(Event::RewriteManifest);
     }
 
     /// Waits until the object log covers `index`. The Primary uploads it at once.
@@ -174,8 +174,8 @@ impl Driver {
         match request {
             OperatorRequest::MovePrimary(to) => self.handle(Event::MovePrimary(to)),
             OperatorRequest::SetCluster { quorum, copies_min } => self.handle(Event::SetCluster { quorum, copies_min }),
-            OperatorRequest::SetElections(elections) => self.handle(Input::SetElections(elections)),
-            OperatorRequest::MoveBucket { claim, url } => self.handle(Input::MoveBucket { claim, url }),
+            OperatorRequest::SetElections(elections) => self.handle(Event::SetElections(elections)),
+            OperatorRequest::MoveBucket { claim, url } => self.handle(Event::MoveBucket { claim, url }),
             OperatorRequest::RemoveNode(node_id) => self.handle(Event::RemoveNode(node_id)),
             OperatorRequest::Recover { lost } => self.handle(Event::Recover { lost }),
         }
@@ -197,7 +197,7 @@ impl Driver {
 
     /// Starts a graceful stop. Resolves when the cluster no longer needs this node, or with what was left undone.
     pub(crate) fn leave(&self) -> impl Future<Output = Result<(), StopError>> {
-        self.handle(Input::StopWithBucketCheck);
+        self.handle(Event::StopWithBucketCheck);
         let mut left = self.notices.left.subscribe();
         async move {
             tokio::select! {
@@ -234,6 +234,6 @@ impl Driver {
     }
 
     pub(crate) fn bucket_checked(&self, term: Term) {
-        self.handle(Input::BucketChecked(term));
+        self.handle(Event::BucketChecked(term));
     }
 }

@@ -33,7 +33,7 @@ impl Driver {
 
     /// Ends `term` as if a Primary of the next one had written the next chunk.
     pub(crate) fn depose(&self, term: Term) {
-        self.handle(netsy_protocol::step::Input::ChunkTaken { term, by: Some(term.next()) });
+        self.handle(netsy_protocol::event::Event::ChunkTaken { term, by: Some(term.next()) });
     }
 
     pub(crate) fn applier(&self) -> &Arc<Applier> {

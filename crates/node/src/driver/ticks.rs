@@ -83,9 +83,9 @@ impl Driver {
         let task = self.workers.log_thread.running_task();
 
         let (needs_entry, others_commit) = self.step(|engine, now| {
-            engine.step(now, Event::DiskTask(task).into());
+            engine.step(now, Event::DiskTask(task));
             self.report_watch_needs(&needs, engine, now);
-            engine.step(now, Event::Tick.into());
+            engine.step(now, Event::Tick);
             (engine.needs_entry(), engine.commits_without_own_disk())
         });
 
@@ -111,7 +111,7 @@ impl Driver {
 
     pub(super) fn report_watch_needs(&self, needs: &WatchNeeds, engine: &mut Engine, now: u64) {
         if self.is_current(needs) {
-            engine.step(now, Event::WatchLowest(needs.lowest).into());
+            engine.step(now, Event::WatchLowest(needs.lowest));
         }
     }
 }

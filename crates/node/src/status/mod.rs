@@ -11,8 +11,8 @@ pub(crate) mod snapshots;
 pub mod stats;
 pub(crate) mod tolerance;
 
-use crate::error::StartError;
 use crate::api::Node;
+use crate::error::StartError;
 use crate::upkeep::verdict::is_inside;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::AlarmKind;

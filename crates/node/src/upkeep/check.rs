@@ -4,7 +4,6 @@ use crate::apply::AppliedState;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::host::report_files::ReportNames;
-use crate::lease::Leases;
 use crate::log::LocalLog;
 use crate::propose::Proposer;
 use crate::telemetry::conditions::{Finding, Found, Kind, messages};
@@ -89,7 +88,6 @@ pub(crate) struct BucketChecker {
     pub(crate) object_log: ObjectLog,
     pub(crate) driver: Arc<Driver>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) leases: Arc<Leases>,
     pub(crate) snapshotter: Arc<Snapshotter>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) lost_commit_reports: ReportNames,

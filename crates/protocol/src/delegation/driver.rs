@@ -50,11 +50,6 @@ impl Engine {
         self.delegation().map_or(&[], |delegation| &delegation.voters)
     }
 
-    /// Whether another node is the Primary and has reached the bucket lately, according to its heartbeats.
-    pub fn primary_reaches_bucket(&self, now: Millis) -> bool {
-        self.primary.is_none() && self.follower.primary_store_age(now).is_some_and(|age| age <= SILENCE_MAX)
-    }
-
     /// The node from which a replica's `LoadLog` should read a snapshot, because the bucket is unreachable. Such a load
     /// ends with `BucketResult::Unknown`, as it shows nothing about the bucket.
     pub fn snapshot_source(&self) -> Option<NodeId> {

@@ -16,6 +16,7 @@ mod term;
 
 pub use electorate::{Electorate, NotElector, NotVoters};
 
+use crate::command::Note;
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::LocalSeq;
@@ -24,7 +25,6 @@ use crate::manifest_view::ManifestView;
 use crate::outbox::Outbox;
 use crate::quorum::{QuorumRule, Voter};
 use crate::replication::local_log::LocalLog;
-use crate::step::Note;
 use crate::store_health::StoreHealth;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Session, Term};
@@ -230,11 +230,11 @@ pub(crate) struct Delegations {
     requester: Option<NodeId>,
     /// The greatest term that a peer has reported as promised.
     highest_term: Term,
-    /// See [`Boot::log_end`](crate::step::Boot::log_end).
+    /// See [`Boot::log_end`](crate::boot::Boot::log_end).
     log_end: LogIndex,
     /// The last election by the voters that got this process's promise: its node and ID.
     pub(crate) granted: Option<(NodeId, u64)>,
-    /// See [`Input::FoundClaim`](crate::step::Input::FoundClaim).
+    /// See [`Event::FoundClaim`](crate::event::Event::FoundClaim).
     pub(crate) claim: Option<Nonce>,
 }
 

@@ -213,8 +213,8 @@ impl Engine {
 mod tests {
     use super::*;
     use crate::delegation::Elections;
+    use crate::event::ClusterState;
     use crate::fixtures::{manifest, process, start};
-    use crate::step::ClusterState;
     use netsy_api::ids::LogIndex;
 
     /// The node that n1 elects after all three voters promise, given each one's (name, last index, is building).

@@ -225,9 +225,7 @@ mod tests {
         let mut outbox = Outbox::new(node_id);
         let mut lists = |now, result| {
             registry.tick(now, false, true, &mut outbox);
-            let Some(crate::step::Output::Command(Command::Store { call, what: BucketCall::ListNodes })) =
-                outbox.next_output()
-            else {
+            let Some(Command::Store { call, what: BucketCall::ListNodes }) = outbox.next_output() else {
                 return false;
             };
             outbox.complete(call);

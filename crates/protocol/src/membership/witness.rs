@@ -5,7 +5,7 @@
 //! quorum contains one of them, and ignores the voter's promise unless it carries the stamp. See
 //! `docs/decisions/0027-witnesses.md`.
 
-use crate::command::Command;
+use crate::command::{Command, Note};
 use crate::commit::VoterConfig;
 use crate::config::{Config, Millis};
 use crate::delegation::{DelegationMessage, Elections};
@@ -19,7 +19,6 @@ use crate::quorum::Voter;
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::step::Note;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,17 +1,17 @@
 //! A test bench that drives a single engine, shared by the scripted schedules.
 
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Term};
-use netsy_protocol::command::{BucketCall, Command, LocalOp};
+use netsy_protocol::boot::Boot;
+use netsy_protocol::command::{BucketCall, Command, LocalOp, Note};
 use netsy_protocol::config::{RegisteredNode, Settings, Start, Stored};
 use netsy_protocol::delegation::{DelegationMessage, DelegationRecord, Elections, NoOp};
 use netsy_protocol::engine::Engine;
-use netsy_protocol::event::{BucketResult, CallId, ChunkMeta, Event, LocalSeq, LogPiece, StreamId};
+use netsy_protocol::event::{BucketResult, CallId, ChunkMeta, ClusterState, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::manifest::{ElectorLock, Manifest, ProcessId};
-use netsy_protocol::message::{Hello, Message, Receipt, ToPrimary, ToReplica, Welcome};
+use netsy_protocol::message::{Hello, Message, PeerMessage, Receipt, ToPrimary, ToReplica, Welcome};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
 use netsy_protocol::reconcile::{Run, Runs};
-use netsy_protocol::step::{Boot, ClusterState, Input, Note, Output, PeerMessage};
 use netsy_protocol::witness::WitnessMessage;
 use std::collections::BTreeMap;
 
@@ -166,12 +166,12 @@ impl Bench {
     }
 
     pub(crate) fn handle(&mut self, event: Event) {
-        self.engine.step(self.now, Input::Event(event));
+        self.engine.step(self.now, event);
         self.pump();
     }
 
     pub(crate) fn message(&mut self, from: u8, message: Message) {
-        self.handle(Event::Message { from: node(from), message });
+        self.handle(Event::Message { from: node(from), message: message.into() });
     }
 
     pub(crate) fn advance(&mut self, ms: u64) {
@@ -181,43 +181,40 @@ impl Bench {
         }
     }
 
-    fn command_of(&mut self, output: Output) -> Option<Command> {
-        match output {
-            Output::Command(command) => return Some(command),
-            Output::Send(to, PeerMessage::Core(message)) => return Some(Command::Send { to, message }),
-            Output::Send(to, PeerMessage::Witness(message)) => self.witness_messages.push((to, message)),
-            Output::Send(_, PeerMessage::Delegation(message)) => self.delegation_messages.push(message),
-            Output::Send(to, PeerMessage::ConfirmingRead { id, session, term }) => {
+    /// Records what the tests look for apart from `seen`, and returns the command in the form that they match.
+    fn simplified(&mut self, command: Command) -> Option<Command> {
+        match command {
+            Command::Send { to, message: PeerMessage::Witness(message) } => self.witness_messages.push((to, message)),
+            Command::Send { message: PeerMessage::Delegation(message), .. } => self.delegation_messages.push(message),
+            Command::Send { to, message: PeerMessage::ConfirmingRead { id, session, term } } => {
                 self.confirming_reads.push(term);
-                return Some(Command::Send { to, message: Message::ReadIndexAsk { id, session } });
+                return Some(Command::Send { to, message: PeerMessage::Core(Message::ReadIndexAsk { id, session }) });
             }
-            Output::Note { seq, promised, note } => {
+            Command::Note { seq, promised, note } => {
                 self.notes.push(note);
                 return Some(Command::Local { seq, op: LocalOp::Promise(promised) });
             }
-            Output::TestBucket(term) => {
+            Command::TestBucket(term) => {
                 let passed = !self.bucket_down && !self.read_only;
-                self.engine.step(self.now, Input::BucketTested { term, passed });
+                self.engine.step(self.now, Event::BucketTested { term, passed });
             }
-            Output::NoOp(no_op) => {
+            Command::NoOp(no_op) => {
                 self.no_op = Some(no_op);
                 let op = LocalOp::Store { from: no_op.index, through: no_op.index };
                 return Some(Command::Local { seq: no_op.seq, op });
             }
-            Output::SwapManifest { call, expected, manifest, .. } => {
-                return Some(Command::Store { call, what: BucketCall::SwapManifest { expected, manifest } });
-            }
+            command => return Some(command),
         }
         None
     }
 
     pub(crate) fn pump(&mut self) {
         while let Some(output) = self.engine.next_output() {
-            let Some(command) = self.command_of(output) else { continue };
+            let Some(command) = self.simplified(output) else { continue };
             self.seen.push(command.clone());
             match command {
                 Command::Local { seq, .. } if self.hold_disk => self.held.push(seq),
-                Command::Local { seq, .. } => self.engine.step(self.now, Input::Event(Event::LocalDone(seq))),
+                Command::Local { seq, .. } => self.engine.step(self.now, Event::LocalDone(seq)),
                 Command::Store { call, what } => self.respond(call, what),
                 Command::StartUploads { term, after, .. } => {
                     self.log_end = ChunkMeta { seq: after, term, ..self.log_end }
@@ -227,11 +224,11 @@ impl Bench {
                     self.log_end.last_index = to;
                     self.engine.step(
                         self.now,
-                        Input::ChunkUploaded { term: self.log_end.term, seq: self.log_end.seq, last: to },
+                        Event::ChunkUploaded { term: self.log_end.term, seq: self.log_end.seq, last: to },
                     );
                 }
                 Command::Lead { term } if self.hold_disk => self.held_lead = Some(term),
-                Command::Lead { term } => self.engine.step(self.now, Input::Event(Event::Leading(term))),
+                Command::Lead { term } => self.engine.step(self.now, Event::Leading(term)),
                 _ => {}
             }
         }
@@ -244,10 +241,10 @@ impl Bench {
             BucketCall::ReadManifest => {
                 let state =
                     ClusterState { manifest: self.manifest.clone(), elections: self.elections, moved_here: None };
-                return self.engine.step(self.now, Input::ManifestRead(call, state));
+                return self.engine.step(self.now, Event::ManifestRead(call, state));
             }
             BucketCall::SwapManifest { .. } | BucketCall::SwapLock { .. } if self.read_only => BucketResult::Unknown,
-            BucketCall::SwapManifest { expected, manifest } => {
+            BucketCall::SwapManifest { expected, manifest, .. } => {
                 self.swaps.push((*manifest).clone());
                 match self.swap.clone() {
                     Some(result) => result,
@@ -272,7 +269,7 @@ impl Bench {
             BucketCall::MarkStopped { .. } => BucketResult::Done,
             BucketCall::LoadLog => {
                 for piece in std::mem::take(&mut self.pieces) {
-                    self.engine.step(self.now, Input::Event(Event::LogPiece { call, piece }));
+                    self.engine.step(self.now, Event::LogPiece { call, piece });
                     self.pump();
                 }
                 BucketResult::Loaded(Some(self.log_end))
@@ -287,7 +284,7 @@ impl Bench {
                 BucketResult::AnythingAfter(more)
             }
         };
-        self.engine.step(self.now, Input::Event(Event::BucketDone { call, result }));
+        self.engine.step(self.now, Event::BucketDone { call, result });
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -335,7 +332,7 @@ impl Bench {
         if self.hold_disk {
             self.held.push(seq);
         } else {
-            self.engine.step(self.now, Input::Event(Event::LocalDone(seq)));
+            self.engine.step(self.now, Event::LocalDone(seq));
         }
         self.pump();
         true
@@ -343,10 +340,10 @@ impl Bench {
 
     pub(crate) fn sync(&mut self) {
         for seq in std::mem::take(&mut self.held) {
-            self.engine.step(self.now, Input::Event(Event::LocalDone(seq)));
+            self.engine.step(self.now, Event::LocalDone(seq));
         }
         if let Some(term) = self.held_lead.take() {
-            self.engine.step(self.now, Input::Event(Event::Leading(term)));
+            self.engine.step(self.now, Event::Leading(term));
         }
         self.pump();
     }
@@ -373,7 +370,7 @@ impl Bench {
         self.seen
             .iter()
             .filter_map(|c| match c {
-                Command::Send { message: Message::Confirm { round, .. }, .. } => Some(*round),
+                Command::Send { message: PeerMessage::Core(Message::Confirm { round, .. }), .. } => Some(*round),
                 _ => None,
             })
             .collect()
@@ -381,7 +378,9 @@ impl Bench {
 
     pub(crate) fn promised(&self) -> Option<(Run, Term)> {
         self.seen.iter().rev().find_map(|c| match c {
-            Command::Send { message: Message::Promised { end, term, .. }, .. } => Some((*end, *term)),
+            Command::Send { message: PeerMessage::Core(Message::Promised { end, term, .. }), .. } => {
+                Some((*end, *term))
+            }
             _ => None,
         })
     }
@@ -468,7 +467,7 @@ pub(crate) fn election_with(
     bench.handle(Event::PeerDown(node(1)));
     let sent = |bench: &Bench, want: fn(&Message) -> Option<u64>| {
         bench.seen.iter().rev().find_map(|c| match c {
-            Command::Send { message, .. } => want(message),
+            Command::Send { message: PeerMessage::Core(message), .. } => want(message),
             _ => None,
         })
     };

@@ -6,7 +6,6 @@ use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::message::{Hello, Receipt, ToPrimary};
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::Input;
 
 #[test]
 fn contents_of_the_manifest_never_repeat() {
@@ -117,7 +116,7 @@ fn voters_are_not_removed_after_a_slow_takeover() {
     bench.advance(200_000);
     assert!(!bench.leads());
     let next = bench.log_end.seq.next();
-    bench.engine.step(bench.now, Input::ChunkUploaded { term: Term(5), seq: next, last: LogIndex(10) });
+    bench.engine.step(bench.now, Event::ChunkUploaded { term: Term(5), seq: next, last: LogIndex(10) });
     bench.pump();
     assert!(bench.leads());
     bench.advance(300);

@@ -2,13 +2,13 @@
 
 use crate::rules::bench::{Bench, boot, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
-use netsy_protocol::command::{BucketCall, Command, Report};
+use netsy_protocol::boot::Boot;
+use netsy_protocol::command::{BucketCall, Command, Note, Report};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
 use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::Manifest;
-use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
+use netsy_protocol::message::{Message, NodeReport, PeerMessage, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::{Boot, Input, Note};
 
 pub(super) const LOG: &[(u64, u64)] = &[(1, 10)];
 
@@ -25,7 +25,7 @@ pub(super) fn revocation(number: u64) -> DelegationRecord {
 impl Bench {
     /// Delivers a message, and returns those that the engine has sent since the last call.
     pub(super) fn delegate(&mut self, from: u8, message: DelegationMessage) -> Vec<DelegationMessage> {
-        self.engine.step(self.now, Input::Message(node(from), message.into()));
+        self.engine.step(self.now, Event::Message { from: node(from), message: message.into() });
         self.pump();
         self.delegation_messages()
     }
@@ -530,7 +530,7 @@ fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() 
         });
         bench.message(1, Message::Elected { term: Term(4), primary: process(1) });
         let report = Message::HigherTerm { term: promised, exists: false };
-        bench.seen.iter().any(|c| matches!(c, Command::Send { to, message } if *to == node(1) && *message == report))
+        bench.seen.iter().any(|c| matches!(c, Command::Send { to, message: PeerMessage::Core(message) } if *to == node(1) && *message == report))
     };
     holds(Mutant::LearnerPromiseUnreported, |mutant| reports(Term(6), mutant));
     assert!(!reports(NEXT_EPOCH, None));

@@ -5,7 +5,7 @@ use netsy_api::ids::{Nonce, Term};
 use netsy_protocol::command::{BucketCall, Command};
 use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::manifest::{ElectorLock, Manifest};
-use netsy_protocol::message::{Message, TransferReason};
+use netsy_protocol::message::{Message, PeerMessage, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::reconcile::Run;
 
@@ -58,7 +58,7 @@ fn no_election_starts_while_the_bucket_is_read_only() {
         bench.now += 10;
         bench.handle(Event::PeerDown(node(1)));
         let query = bench.seen.iter().rev().find_map(|c| match c {
-            Command::Send { message: Message::HearsAsk { query, .. }, .. } => Some(*query),
+            Command::Send { message: PeerMessage::Core(Message::HearsAsk { query, .. }), .. } => Some(*query),
             _ => None,
         });
         let query = query.expect("the others are asked");
@@ -67,7 +67,8 @@ fn no_election_starts_while_the_bucket_is_read_only() {
             bench.message(n, Message::Hears { query, incarnation, hears: false, primary_store_age: None });
         }
         bench.advance(2_000);
-        let asks = |c: &Command| matches!(c, Command::Send { message: Message::PromiseAsk { .. }, .. });
+        let asks =
+            |c: &Command| matches!(c, Command::Send { message: PeerMessage::Core(Message::PromiseAsk { .. }), .. });
         assert_eq!(bench.seen.iter().any(asks), !read_only);
     }
 }
@@ -120,20 +121,23 @@ fn a_primary_that_enough_voters_hear_stays() {
             Bench::with(manifest(5, 1, &[0, 1, 2, 3], quorum), &[(1, 10)], 5, None, |bench| bench.elector = true);
         bench.handle(Event::PeerDown(node(1)));
         let query = bench.seen.iter().rev().find_map(|c| match c {
-            Command::Send { message: Message::HearsAsk { query, .. }, .. } => Some(*query),
+            Command::Send { message: PeerMessage::Core(Message::HearsAsk { query, .. }), .. } => Some(*query),
             _ => None,
         });
         for n in [2, 3] {
             let (incarnation, query) = (process(n).incarnation, query.expect("asked"));
             bench.message(n, Message::Hears { query, incarnation, hears: true, primary_store_age: Some(5) });
         }
-        let asked = bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::PromiseAsk { .. }, .. }));
+        let asked = bench
+            .seen
+            .iter()
+            .any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::PromiseAsk { .. }), .. }));
         assert_eq!(asked, !stays);
     }
 }
 
 fn elections_began(bench: &Bench) -> bool {
-    bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::PromiseAsk { .. }, .. }))
+    bench.seen.iter().any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::PromiseAsk { .. }), .. }))
 }
 
 #[test]
@@ -161,7 +165,9 @@ fn a_query_to_a_slow_voter_is_retried() {
     bench.handle(Event::PeerDown(node(1)));
     let asked = |bench: &Bench| {
         let all = bench.seen.iter().filter_map(|c| match c {
-            Command::Send { to, message: Message::HearsAsk { query, .. } } if *to == node(2) => Some(*query),
+            Command::Send { to, message: PeerMessage::Core(Message::HearsAsk { query, .. }) } if *to == node(2) => {
+                Some(*query)
+            }
             _ => None,
         });
         all.collect::<Vec<u64>>()
@@ -242,12 +248,14 @@ fn a_node_that_the_elector_considers_stopped_reports_to_it() {
     let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None);
     bench.advance(2_000);
     let query = bench.seen.iter().rev().find_map(|c| match c {
-        Command::Send { to, message: Message::ElectorGoneAsk { query, .. } } if *to == node(2) => Some(*query),
+        Command::Send { to, message: PeerMessage::Core(Message::ElectorGoneAsk { query, .. }) } if *to == node(2) => {
+            Some(*query)
+        }
         _ => None,
     });
     let query = query.expect("it hears nothing of the Elector, and asks the others");
     let reports = |bench: &Bench| {
-        let told = |c: &&Command| matches!(c, Command::Send { to, message: Message::Report(_) } if *to == node(1));
+        let told = |c: &&Command| matches!(c, Command::Send { to, message: PeerMessage::Core(Message::Report(_))} if *to == node(1));
         bench.seen.iter().filter(told).count()
     };
     let before = reports(&bench);

@@ -4,7 +4,7 @@ use crate::rules::bench::{Bench, holds, manifest, node, primary, replica, run, r
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
-use netsy_protocol::message::{Append, Message, ToPrimary, ToReplica};
+use netsy_protocol::message::{Append, Message, PeerMessage, ToPrimary, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::reconcile::Run;
 
@@ -52,7 +52,7 @@ fn an_old_primary_that_races_the_seal_is_notified_and_stops() {
         });
         assert!(bench.leads());
         bench.seen.iter().any(|c| {
-            matches!(c, Command::Send { to, message: Message::HigherTerm { term: Term(5), exists: true } }
+            matches!(c, Command::Send { to, message: PeerMessage::Core(Message::HigherTerm { term: Term(5), exists: true })}
                 if *to == node(9))
         })
     });

@@ -8,14 +8,13 @@ use netsy_protocol::delegation::{DelegationMessage, DelegationRecord, Elections}
 use netsy_protocol::event::Event;
 use netsy_protocol::message::Message;
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::Input;
 
 fn destination() -> Option<Destination> {
     Some(Destination { number: 1, claim: Nonce(9), url: "s3://new".to_owned() })
 }
 
 fn request_move(bench: &mut Bench) {
-    bench.engine.step(bench.now, Input::MoveBucket { claim: Nonce(9), url: "s3://new".to_owned() });
+    bench.engine.step(bench.now, Event::MoveBucket { claim: Nonce(9), url: "s3://new".to_owned() });
     bench.pump();
 }
 

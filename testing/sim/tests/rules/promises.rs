@@ -4,10 +4,9 @@ use crate::rules::bench::{Bench, election, holds, manifest, primary, process, re
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
 use netsy_protocol::command::{Command, LocalOp, Report};
 use netsy_protocol::engine::Creating;
-use netsy_protocol::event::StreamId;
-use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
+use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece, StreamId};
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::message::{Append, Hello, Message, ToReplica, TransferReason};
+use netsy_protocol::message::{Append, Hello, Message, PeerMessage, ToReplica, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::quorum::Voter;
 use netsy_protocol::read::ReadStart;
@@ -43,7 +42,8 @@ fn a_promise_is_given_again_for_the_same_term() {
         for election in [1, 2] {
             bench.message(1, Message::PromiseAsk { election, term: Term(6) });
         }
-        let promised = |c: &&Command| matches!(c, Command::Send { message: Message::Promised { .. }, .. });
+        let promised =
+            |c: &&Command| matches!(c, Command::Send { message: PeerMessage::Core(Message::Promised { .. }), .. });
         bench.seen.iter().filter(promised).count() == 2
     });
 }
@@ -56,7 +56,13 @@ fn a_primary_that_promised_requests_completion_of_the_election() {
         bench.message(1, Message::PromiseAsk { election: 1, term: Term(6) });
         bench.advance(500);
         let asks = |c: &Command| {
-            matches!(c, Command::Send { message: Message::HandOver { reason: TransferReason::Refused, .. }, .. })
+            matches!(
+                c,
+                Command::Send {
+                    message: PeerMessage::Core(Message::HandOver { reason: TransferReason::Refused, .. }),
+                    ..
+                }
+            )
         };
         bench.seen.iter().any(asks)
     });
@@ -94,7 +100,10 @@ fn nothing_below_the_promise_is_accepted_or_confirmed() {
         let (mut bench, _) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         bench.message(1, Message::Confirm { term: Term(5), round: 1 });
-        !bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::Confirmed { .. }, .. }))
+        !bench
+            .seen
+            .iter()
+            .any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::Confirmed { .. }), .. }))
     });
     // The promise also binds a learner, because the Primary may be making it a voter.
     holds(Mutant::ConfirmBelowPromise, |mutant| {
@@ -102,7 +111,10 @@ fn nothing_below_the_promise_is_accepted_or_confirmed() {
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         assert_eq!(bench.promised().map(|(_, term)| term), Some(Term(6)));
         bench.message(1, Message::Confirm { term: Term(5), round: 1 });
-        !bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::Confirmed { .. }, .. }))
+        !bench
+            .seen
+            .iter()
+            .any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::Confirmed { .. }), .. }))
     });
 }
 
@@ -151,7 +163,7 @@ fn a_promise_reports_whether_the_state_is_still_being_built() {
         bench.handle(Event::Building(building));
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         let told = bench.seen.iter().rev().find_map(|c| match c {
-            Command::Send { message: Message::Promised { building, .. }, .. } => Some(*building),
+            Command::Send { message: PeerMessage::Core(Message::Promised { building, .. }), .. } => Some(*building),
             _ => None,
         });
         assert_eq!(told, Some(building));
@@ -164,7 +176,7 @@ fn promises_of_another_incarnation_do_not_count() {
     holds(Mutant::IgnoreIncarnation, |mutant| {
         let mut bench = election(mutant, 1, &[(1, 10)], &[(2, run(1, 10))]);
         let asked = bench.seen.iter().rev().find_map(|c| match c {
-            Command::Send { message: Message::PromiseAsk { election, .. }, .. } => Some(*election),
+            Command::Send { message: PeerMessage::Core(Message::PromiseAsk { election, .. }), .. } => Some(*election),
             _ => None,
         });
         let (election, term) = (asked.expect("an election began"), Term(6));

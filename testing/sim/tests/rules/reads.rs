@@ -4,10 +4,9 @@ use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replic
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{BucketResult, Event};
-use netsy_protocol::message::{Append, Message, ToReplica};
+use netsy_protocol::message::{Append, Message, PeerMessage, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
-use netsy_protocol::step::{Input, PeerMessage};
 
 #[test]
 fn a_round_serves_what_arrived_before_it_was_sent() {
@@ -94,13 +93,15 @@ fn a_replica_serves_reads_only_after_verifying_its_log() {
 /// Whether the Primary responds to a request of node `from`, which confirms `term`, without a round.
 fn responds_at_once(bench: &mut Bench, from: u8, term: u64) -> bool {
     let request = PeerMessage::ConfirmingRead { id: 1, session: process(from).session, term: Term(term) };
-    bench.engine.step(bench.now, Input::Message(node(from), request));
+    bench.engine.step(bench.now, Event::Message { from: node(from), message: request });
     bench.pump();
     has_read_index(bench, from)
 }
 
 fn has_read_index(bench: &Bench, of: u8) -> bool {
-    bench.seen.iter().any(|c| matches!(c, Command::Send { to, message: Message::ReadIndex { .. } } if *to == node(of)))
+    bench.seen.iter().any(
+        |c| matches!(c, Command::Send { to, message: PeerMessage::Core(Message::ReadIndex { .. })} if *to == node(of)),
+    )
 }
 
 #[test]
@@ -155,7 +156,7 @@ fn a_replica_that_has_promised_a_later_term_confirms_nothing_with_its_requests()
 /// The IDs of the read index requests sent, in order.
 fn read_index_requests(bench: &Bench) -> Vec<u64> {
     let ask = |c: &Command| match c {
-        Command::Send { message: Message::ReadIndexAsk { id, .. }, .. } => Some(*id),
+        Command::Send { message: PeerMessage::Core(Message::ReadIndexAsk { id, .. }), .. } => Some(*id),
         _ => None,
     };
     bench.seen.iter().filter_map(ask).collect()

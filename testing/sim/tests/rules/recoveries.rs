@@ -5,7 +5,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::{BucketCall, Command};
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::{Manifest, Recovered};
-use netsy_protocol::message::{Message, ToReplica};
+use netsy_protocol::message::{Message, PeerMessage, ToReplica};
 use netsy_protocol::mutant::Mutant;
 
 /// Records a recovery in term 4 that kept the log up to entry 12.
@@ -161,5 +161,7 @@ fn a_transferring_primary_keeps_the_node_that_the_next_election_needs() {
     bench.handle(Event::MovePrimary(Some(node(1))));
     bench.message(3, Message::Leave { process: process(3) });
     assert!(bench.manifest.kept.is_some());
-    assert!(!bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::Left { .. }, .. })));
+    assert!(
+        !bench.seen.iter().any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::Left { .. }), .. }))
+    );
 }

@@ -1,14 +1,12 @@
 //! Section 4 of docs/internals/protocol.md: late quorums, replicas that are far behind, and which replica writes snapshots.
 
 use crate::rules::bench::{Bench, manifest, primary, process, replica, run, welcome};
-use crate::rules::transfers::report_building;
-use crate::rules::transfers::requests_transfer;
+use crate::rules::transfers::{report_building, requests_transfer};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::config::Settings;
 use netsy_protocol::event::{Event, StreamId};
 use netsy_protocol::message::{PrimaryHeartbeat, ReplicaHeartbeat, ToPrimary, ToReplica};
-use netsy_protocol::step::Input;
 
 #[test]
 fn switching_to_quorum_0_clears_the_late_quorum_state() {
@@ -184,7 +182,7 @@ fn a_replica_that_is_far_behind_loads_from_object_storage() {
     let mut bench = primary(None);
     assert!(!sent_away(&mut bench, 3, 3, &[], true), "nobody knows how much that is");
     // Four entries fit within `stream_bytes_max`; five do not.
-    bench.engine.step(bench.now, Input::EntryBytes(Settings::default().stream_bytes_max / 4));
+    bench.engine.step(bench.now, Event::EntryBytes(Settings::default().stream_bytes_max / 4));
     assert!(!sent_away(&mut bench, 3, 4, &[(1, 6)], true));
     assert!(sent_away(&mut bench, 3, 5, &[(1, 5)], true));
     assert!(!sent_away(&mut bench, 3, 6, &[(1, 5)], false), "it was there, or does not reach it");
@@ -192,7 +190,7 @@ fn a_replica_that_is_far_behind_loads_from_object_storage() {
     bench.hold_uploads = true;
     assert!(bench.append(20));
     assert!(!sent_away(&mut bench, 3, 7, &[(1, 6)], true));
-    bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
+    bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
     assert!(!sent_away(&mut bench, 3, 8, &[(1, 5)], true), "it does not answer");
 }
 
@@ -218,7 +216,7 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
     assert!(last(&bench).1, "the next time");
     // A replica that cannot reach object storage does not offer to load from it.
     let (at, _) = last(&bench);
-    bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
+    bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
     bench.hold_reads = true;
     bench.handle(Event::StreamClosed(at));
     bench.advance(100);
@@ -231,7 +229,7 @@ fn a_large_entry_in_transit_counts_as_a_heartbeat() {
     let left = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::CloseStream(id) if *id == stream));
     for _ in 0..30 {
         bench.advance(100);
-        bench.engine.step(bench.now, Input::PrimaryHeard(stream));
+        bench.engine.step(bench.now, Event::PrimaryHeard(stream));
     }
     assert!(!left(&bench));
     bench.advance(1_200);

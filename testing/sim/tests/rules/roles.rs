@@ -7,7 +7,7 @@ use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::Event;
 use netsy_protocol::manifest::{Manifest, ProcessId};
-use netsy_protocol::message::{Message, NodeReport};
+use netsy_protocol::message::{Message, NodeReport, PeerMessage};
 use netsy_protocol::mutant::Mutant;
 
 #[test]
@@ -51,7 +51,8 @@ fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
         // n2 reports first. The Primary n1 and the learner n3 are alive too, but have not reported yet.
         bench.message(2, heard(2));
         bench.handle(Event::Tick);
-        let suspects = |c: &Command| matches!(c, Command::Send { message: Message::HearsAsk { .. }, .. });
+        let suspects =
+            |c: &Command| matches!(c, Command::Send { message: PeerMessage::Core(Message::HearsAsk { .. }), .. });
         let removes = |c: &Command| matches!(c, Command::Report(Report::Deregistered(_)));
         assert!(!bench.seen.iter().any(|c| suspects(c) || removes(c)), "after {slept} ms");
     }
@@ -111,8 +112,10 @@ fn a_node_that_is_not_known_is_looked_up_at_once() {
     };
     assert_eq!(lists(Event::PeerUp(node(1))), 0, "known");
     assert_eq!(lists(Event::PeerUp(node(7))), 1);
-    let elected =
-        |n| Event::Message { from: node(2), message: Message::Elected { term: Term(n), primary: process(n as u8) } };
+    let elected = |n| Event::Message {
+        from: node(2),
+        message: PeerMessage::Core(Message::Elected { term: Term(n), primary: process(n as u8) }),
+    };
     assert_eq!(lists(elected(8)), 1, "who is elected has to be called");
 }
 

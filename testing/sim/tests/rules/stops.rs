@@ -6,8 +6,7 @@ use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::config::Settings;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{BucketResult, Event};
-use netsy_protocol::message::{Message, NodeReport, TransferReason};
-use netsy_protocol::step::Input;
+use netsy_protocol::message::{Message, NodeReport, PeerMessage, TransferReason};
 
 #[test]
 fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
@@ -51,7 +50,7 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
     // Another node starts while the last entries are being uploaded.
     bench.follow(1, 1, &[(1, 10)], 10);
     let next = bench.log_end.seq.next();
-    bench.engine.step(bench.now, Input::ChunkUploaded { term: Term(5), seq: next, last: LogIndex(11) });
+    bench.engine.step(bench.now, Event::ChunkUploaded { term: Term(5), seq: next, last: LogIndex(11) });
     bench.pump();
     bench.advance(500);
     assert!(bench.manifest.voters.is_empty());
@@ -85,15 +84,15 @@ fn a_stop_that_has_begun_takes_up_a_later_request_for_the_bucket_check() {
     bench.hold_uploads = true;
     assert!(bench.append(11));
     bench.handle(Event::Stop);
-    bench.engine.step(bench.now, Input::StopWithBucketCheck);
+    bench.engine.step(bench.now, Event::StopWithBucketCheck);
     // This one withdraws nothing.
     bench.handle(Event::Stop);
     bench
         .engine
-        .step(bench.now, Input::ChunkUploaded { term: Term(5), seq: bench.log_end.seq.next(), last: LogIndex(11) });
+        .step(bench.now, Event::ChunkUploaded { term: Term(5), seq: bench.log_end.seq.next(), last: LogIndex(11) });
     bench.advance(500);
     assert_eq!((bench.engine.bucket_check_requested(), bench.manifest.voters.len()), (Some(Term(5)), 1));
-    bench.engine.step(bench.now, Input::BucketChecked(Term(5)));
+    bench.engine.step(bench.now, Event::BucketChecked(Term(5)));
     bench.advance(500);
     assert!(bench.manifest.voters.is_empty());
 }
@@ -192,7 +191,7 @@ fn a_stopping_elector_completes_its_election() {
     // The Primary stops, too.
     bench.message(1, Message::HandOver { term: Term(5), to: Some(node(2)), reason: TransferReason::Planned });
     let election = bench.seen.iter().rev().find_map(|c| match c {
-        Command::Send { message: Message::PromiseAsk { election, .. }, .. } => Some(*election),
+        Command::Send { message: PeerMessage::Core(Message::PromiseAsk { election, .. }), .. } => Some(*election),
         _ => None,
     });
     let election = election.expect("an election began");
@@ -218,7 +217,11 @@ fn an_elector_that_cannot_be_marked_as_stopped_leaves_its_lock_to_others() {
     bench.advance(3_000);
     let after = &bench.seen[before..];
     assert!(!after.iter().any(|c| matches!(c, Command::Stopped { .. })));
-    assert!(after.iter().any(|c| matches!(c, Command::Send { message: Message::ElectorResigns { .. }, .. })));
+    assert!(
+        after
+            .iter()
+            .any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::ElectorResigns { .. }), .. }))
+    );
     let renews = |c: &Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
     assert!(!after.iter().any(renews), "nobody else could take it");
 }

@@ -9,12 +9,11 @@ use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::rejection::Rejection;
-use netsy_protocol::step::Input;
 
 /// The successor that the Primary named in its leadership transfer request.
 fn transfer_target(bench: &Bench) -> Option<NodeId> {
     bench.seen.iter().find_map(|c| match c {
-        Command::Send { message: Message::HandOver { to, .. }, .. } => to.clone(),
+        Command::Send { message: PeerMessage::Core(Message::HandOver { to, .. }), .. } => to.clone(),
         _ => None,
     })
 }
@@ -165,7 +164,7 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
-    bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
+    bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
     bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
 }
@@ -176,7 +175,7 @@ fn a_requested_transfer_does_not_promote_a_learner() {
         // With one voter, an election needs no promise, so any node could win it.
         let mut bench = Bench::with(manifest(5, 0, &[0], 0), &[(1, 10)], 10, None, |bench| bench.elector = true);
         bench.advance(5_000);
-        bench.engine.step(bench.now, Input::HoldLearner { node: node(1), held });
+        bench.engine.step(bench.now, Event::HoldLearner { node: node(1), held });
         bench.follow(1, 1, &[(1, 10)], 10);
 
         bench.handle(Event::MovePrimary(None));
@@ -189,7 +188,7 @@ fn a_requested_transfer_does_not_promote_a_learner() {
 /// Whether the Primary requested a leadership transfer because it cannot reach the bucket.
 pub fn requests_transfer(bench: &Bench) -> bool {
     bench.seen.iter().any(|c| {
-        matches!(c, Command::Send { message: Message::HandOver { reason, .. }, .. }
+        matches!(c, Command::Send { message: PeerMessage::Core(Message::HandOver { reason, .. }), .. }
             if *reason == TransferReason::StoreUnreachable)
     })
 }
@@ -202,7 +201,7 @@ fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() 
     (bench.hold_uploads, bench.hold_reads) = (true, true);
     assert!(bench.append(11));
     for _ in 0..25 {
-        bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
+        bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
         bench.advance(100);
         bench.receipt(1, 1, 11);
     }
@@ -220,11 +219,11 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
         bench.hold_uploads = true;
         assert!(bench.append(11));
         for tries in 0..120 {
-            bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
+            bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
             if tries == lands_after {
                 bench
                     .engine
-                    .step(bench.now, Input::ChunkUploaded { term: Term(5), seq: ChunkSeq(9), last: LogIndex(11) });
+                    .step(bench.now, Event::ChunkUploaded { term: Term(5), seq: ChunkSeq(9), last: LogIndex(11) });
             }
             bench.advance(100);
             bench.receipt(1, 1, 11);
@@ -245,7 +244,7 @@ fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too()
     bench.hold_uploads = true;
     assert!(bench.append(11));
     let replaced = (0..150).any(|_| {
-        bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
+        bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
         bench.message(1, Message::Report(NodeReport { store_age: Some(0), ..report(1) }));
         bench.advance(100);
         bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })))
@@ -291,7 +290,9 @@ fn no_transfer_starts_while_the_bucket_is_read_only() {
 #[test]
 fn a_primary_with_a_stalled_disk_transfers_leadership() {
     let hands_over = |bench: &Bench| {
-        bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
+        bench.seen.iter().any(|c| {
+            matches!(c, Command::Send { message: PeerMessage::Core(Message::HandOver { to: Some(_), .. }), .. })
+        })
     };
     let mut bench = primary(None);
     bench.advance(300);
@@ -329,7 +330,9 @@ fn a_primary_with_a_stalled_disk_transfers_leadership() {
 #[test]
 fn a_stalled_background_disk_task_causes_a_transfer() {
     let hands_over = |bench: &Bench| {
-        bench.seen.iter().any(|c| matches!(c, Command::Send { message: Message::HandOver { to: Some(_), .. }, .. }))
+        bench.seen.iter().any(|c| {
+            matches!(c, Command::Send { message: PeerMessage::Core(Message::HandOver { to: Some(_), .. }), .. })
+        })
     };
     let mut bench = primary(None);
     bench.advance(300);

@@ -4,11 +4,11 @@ use crate::rules::bench::{
     Bench, boot, election, holds, manifest, node, primary, process, replica, run, start, welcome,
 };
 use netsy_api::ids::{LogIndex, Session, Term};
-use netsy_protocol::command::Command;
-use netsy_protocol::event::StreamId;
-use netsy_protocol::message::{Message, ToPrimary};
+use netsy_protocol::boot::Boot;
+use netsy_protocol::command::{Command, Note};
+use netsy_protocol::event::{Event, StreamId};
+use netsy_protocol::message::{Message, PeerMessage, ToPrimary};
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::{Boot, Input, Note};
 use netsy_protocol::witness::{Stamp, WitnessMessage};
 
 fn stamp(n: u8, number: u64) -> Stamp {
@@ -22,7 +22,7 @@ fn store(n: u8, number: u64, known: Vec<Stamp>) -> WitnessMessage {
 impl Bench {
     /// Delivers a message, and returns those that the engine has sent since the last call.
     fn witness(&mut self, from: u8, message: WitnessMessage) -> Vec<WitnessMessage> {
-        self.engine.step(self.now, Input::Message(node(from), message.into()));
+        self.engine.step(self.now, Event::Message { from: node(from), message: message.into() });
         self.pump();
         self.witness_messages.drain(..).map(|(_, message)| message).collect()
     }
@@ -49,7 +49,10 @@ impl Bench {
             matches!(
                 command,
                 Command::ToPrimary { frame: ToPrimary::Receipt(_), .. }
-                    | Command::Send { message: Message::Confirmed { .. } | Message::Promised { .. }, .. }
+                    | Command::Send {
+                        message: PeerMessage::Core(Message::Confirmed { .. } | Message::Promised { .. }),
+                        ..
+                    }
             )
         };
         self.seen.iter().filter(is_vote).count()
@@ -83,7 +86,7 @@ fn an_unregistered_voter_acknowledges_once_it_is_counted_and_promises_once_it_is
             sent.iter().filter(|m| matches!(m, WitnessMessage::Promised(_, stamps) if *stamps == [stamp(0, 1)])).count()
         };
         votes.extend([bench.votes(), promises(&mut bench)]);
-        bench.engine.step(bench.now, Input::Registered);
+        bench.engine.step(bench.now, Event::Registered);
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         votes.push(promises(&mut bench));
         votes == [0, 2, 0, 1]
@@ -153,7 +156,7 @@ fn an_election_ignores_a_promise_without_the_newest_stamp() {
         // With `quorum` 1 and four voters, an election needs three promises.
         let mut bench = election(mutant, 1, &[(1, 10)], &[]);
         let election = bench.seen.iter().find_map(|command| match command {
-            Command::Send { message: Message::PromiseAsk { election, .. }, .. } => Some(*election),
+            Command::Send { message: PeerMessage::Core(Message::PromiseAsk { election, .. }), .. } => Some(*election),
             _ => None,
         });
         let promise = |n: u8, stamps: Vec<Stamp>| {
@@ -195,7 +198,7 @@ fn a_change_waits_for_the_upload_of_what_an_unregistered_voter_acknowledged() {
         let waited = bench.swaps.is_empty();
         bench
             .engine
-            .step(bench.now, Input::ChunkUploaded { term: Term(5), seq: bench.log_end.seq.next(), last: LogIndex(11) });
+            .step(bench.now, Event::ChunkUploaded { term: Term(5), seq: bench.log_end.seq.next(), last: LogIndex(11) });
         bench.pump();
         waited && bench.manifest.voters.len() == 2
     });

@@ -1,13 +1,12 @@
 //! Judges the settings of a node's next start by what the running node knows about its cluster.
 
-use crate::lifecycle::settings::SettingsError;
 use crate::api::Components;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::name::accepts_name;
 use crate::config::NodeConfig;
 use crate::error::StartError;
-use crate::lifecycle::settings::NextStart;
+use crate::lifecycle::settings::{NextStart, SettingsError};
 use crate::refill::moves;
 use crate::refusal::StartFailure;
 use crate::telemetry::conditions::Finding;

@@ -3,14 +3,13 @@
 //! Open connections and loaded files hide what a start needs. So this task reads the files again, and opens new
 //! connections, with the functions that a start uses. It makes no request to the bucket or to a key service.
 
-use crate::lifecycle::settings::SettingsError;
 use super::next_start;
 use crate::api::{Components, Node};
 use crate::cluster::description::{DescribeError, Description, probe};
 use crate::cluster::peer_call::PeerCall;
 use crate::host::blocking;
 use crate::host::clock::unix_millis;
-use crate::lifecycle::settings::{NextStart, StartFiles};
+use crate::lifecycle::settings::{NextStart, SettingsError, StartFiles};
 use crate::telemetry::conditions::{Finding, Kind};
 use bytes::Bytes;
 use futures::future::{join_all, select_ok};

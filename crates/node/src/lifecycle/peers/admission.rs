@@ -45,7 +45,9 @@ pub(crate) enum NotAdmitted {
          its current disk, or move the data directory away so that it rebuilds once the bucket works"
     )]
     Backup { peer: NodeId, me: NodeId, boot: u64 },
-    #[error("{me} cannot read a registration of {peer} in {bucket}: that node uses another bucket, or the bucket is unavailable")]
+    #[error(
+        "{me} cannot read a registration of {peer} in {bucket}: that node uses another bucket, or the bucket is unavailable"
+    )]
     Unknown { peer: NodeId, me: NodeId, bucket: String },
 }
 

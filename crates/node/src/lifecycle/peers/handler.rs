@@ -1,6 +1,5 @@
 //! Routes incoming peer traffic to the node's components.
 
-use std::error::Error;
 use super::admission::Admission;
 use crate::api::{Components, Node};
 use crate::cluster::authority::Authority;
@@ -23,6 +22,7 @@ use netsy_peer::{
     Remote, message_wire,
 };
 use netsy_protocol::manifest::ProcessId;
+use std::error::Error;
 use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -62,11 +62,10 @@ use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
 use netsy_mvcc::WriteRequest;
 use netsy_peer::message_wire::{decode_record, decode_stamps};
-use netsy_protocol::config::STEADY_AFTER;
-use netsy_protocol::config::{Settings, Start, Stored};
+use netsy_protocol::boot::Boot;
+use netsy_protocol::config::{STEADY_AFTER, Settings, Start, Stored};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::step::Boot;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::time::Duration;
@@ -215,7 +214,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let leases = Arc::new(wire!(Leases { state, driver, proposer, metrics; }));
     let latency =
         Arc::new(wire!(LatencyMonitor { state, log_thread, registry, peers, driver; findings: Default::default() }));
-    let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, registry, driver, metrics;
+    let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, driver, metrics;
         compacted: watch::Sender::new(Revision(-1)), error: Default::default() }));
     let integrity = Arc::new(wire!(Integrity { host, state, local, log_thread, object_log, peers, driver;
         node_id: config.node_id.clone(), findings: Default::default(),
@@ -225,7 +224,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
             history_bytes_max: settings.history_bytes_max, errors: Default::default() }),
     );
     let bucket_checker = Arc::new(wire!(BucketChecker {
-        config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;
+        config, state, local, object_log, driver, proposer, snapshotter, metrics;
         audit: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
 
     let evaluator = Arc::new(tokio::sync::Mutex::new(wire!(Evaluator { state, applier, local, registry, metrics;
