@@ -119,7 +119,7 @@ token!(
 token!(
     /// A cluster's identity: random, and independent of its name. Copies of a bucket share it; a restore gets a new
     /// one.
-    ClusterUid
+    ClusterIdentity
 );
 
 /// Why a string is not a valid identifier.

@@ -3,7 +3,9 @@
 //! `cargo test -p netsy-bucket --test bucket -- --ignored backup_fixtures::` writes the fixtures.
 //! Do that only under new names.
 
-use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
+use netsy_api::ids::{
+    ChunkSeq, ClusterIdentity, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis,
+};
 use netsy_api::log::{Entry, Mutation};
 use netsy_bucket::control::manifest::{ClusterManifest, JsonObject};
 use netsy_bucket::control::placeholder::{BackupDetails, BackupState, Contents, Placeholder};
@@ -18,7 +20,7 @@ const DETAILED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/back
 const REPLICATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3-replication.json");
 const REPLICATION: Replication = Replication { quorum: 0, copies_min: 3, voters_elect: Some(true) };
 const DETAILS: BackupDetails =
-    BackupDetails { cluster_uid: Some(ClusterUid(0xabc)), retention_ms: Some(86_400_000), replication: None };
+    BackupDetails { cluster_uid: Some(ClusterIdentity(0xabc)), retention_ms: Some(86_400_000), replication: None };
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// A compaction to revision 1, then a bump that claims to follow `from`.

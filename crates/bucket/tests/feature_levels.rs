@@ -1,11 +1,11 @@
 //! JSON objects from feature level 2 on. `NETSY_WRITE_FIXTURES=1` writes missing fixtures from those of schema 2.
 
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ClusterUid, LogIndex, Nonce, Revision, UnixMillis};
+use netsy_api::ids::{ClusterIdentity, LogIndex, Nonce, Revision, UnixMillis};
 use netsy_bucket::control::claim::Claim;
 use netsy_bucket::control::complete_until::CompleteUntil;
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_bucket::control::identity::ClusterIdentity;
+use netsy_bucket::control::identity::IdentityObject;
 use netsy_bucket::control::import::{Archive, DirectorySummary, EtcdMember, ImportLock, ImportRecord, ImportReport};
 use netsy_bucket::control::manifest::{
     ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration, SnapshotManifest,
@@ -94,7 +94,7 @@ fn the_origin_of_copies_min_is_stable_and_needs_no_new_level() {
 
 #[test]
 fn the_objects_of_a_move_are_stable_and_no_claim_is_a_manifest() {
-    let claim = Claim::new("prod", ClusterUid(0x1234), Nonce(9));
+    let claim = Claim::new("prod", ClusterIdentity(0x1234), Nonce(9));
     check_fixture("claim", &claim);
     let refused = ClusterManifest::from_json(&claim.to_json().unwrap()).unwrap_err();
     assert!(refused.to_string().contains("cluster prod is moving here"), "{refused}");
@@ -111,9 +111,9 @@ fn the_objects_of_a_move_are_stable_and_no_claim_is_a_manifest() {
 
 #[test]
 fn the_fields_of_level_3_are_stable() {
-    let uid = ClusterUid(0x1234);
+    let uid = ClusterIdentity(0x1234);
     let reach = LogReach { last_index: LogIndex(7), revision: Revision(5) };
-    check_fixture("identity", &ClusterIdentity::new(uid));
+    check_fixture("identity", &IdentityObject::new(uid));
 
     let mut manifest: ClusterManifest = schema_2("cluster");
     manifest.raise_feature_level(FeatureLevel(3));

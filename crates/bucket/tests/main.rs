@@ -3,7 +3,7 @@
 
 mod backup_fixtures;
 mod bootstrap;
-mod concurrent_cleanup;
+mod concurrent_gc;
 mod damaged_on_the_way;
 mod deleted_meanwhile;
 mod encryption;
@@ -18,7 +18,7 @@ mod fuzz;
 mod history_start;
 mod log_and_restore;
 mod record_fixture;
-mod snapshots_and_cleanup;
+mod snapshots_and_gc;
 mod support;
 #[path = "../../../testing/timing.rs"]
 mod timing;

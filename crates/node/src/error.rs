@@ -254,7 +254,7 @@ pub enum StartError {
 
 impl StartError {
     /// Whether the only known problem is a transient object storage outage.
-    pub fn storage_is_out(&self) -> bool {
+    pub fn bucket_is_out(&self) -> bool {
         match self {
             Self::Probe(failed) => failed.unavailable,
             Self::Store(error) | Self::Manifest(ManifestStoreError::Store(error)) => error.is_retryable(),

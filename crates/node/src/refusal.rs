@@ -1,7 +1,7 @@
 //! Why a process may not start. Each cause has its remedy in its message.
 
 use crate::error::StartError;
-use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId};
+use netsy_api::ids::{ChunkSeq, ClusterIdentity, LogIndex, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_objects::layout;
 use std::path::PathBuf;
@@ -21,8 +21,8 @@ pub enum StartFailure {
 
 impl StartFailure {
     /// Whether the only known problem is a transient object storage outage.
-    pub fn storage_is_out(&self) -> bool {
-        matches!(self, Self::Error(error) if error.storage_is_out())
+    pub fn bucket_is_out(&self) -> bool {
+        matches!(self, Self::Error(error) if error.bucket_is_out())
     }
 
     pub fn refusal(&self) -> Option<&Refusal> {
@@ -70,7 +70,7 @@ pub enum Refusal {
          in an unused prefix, for nodes with empty data directories; to join the cluster that is there now, move the data \
          directory away"
     )]
-    OtherCluster { data_dir: PathBuf, store: String, name: String, own: ClusterUid, found: ClusterUid },
+    OtherCluster { data_dir: PathBuf, store: String, name: String, own: ClusterIdentity, found: ClusterIdentity },
     #[error(
         "{store} holds another cluster, restored from a snapshot, and the cluster of the local database in {data_dir} was \
          moved to {earlier}. To go back to it, stop the restored cluster, start every member on its earlier data directory \
@@ -113,7 +113,7 @@ pub enum Refusal {
         "this node uses {store}, {holds} ({member}): set the same bucket and prefix on every member. A file:// path is not \
          shared between machines. For a separate cluster, use other peer URLs"
     )]
-    MembersUseOtherStore { store: String, holds: String, member: String },
+    MembersUseOtherBucket { store: String, holds: String, member: String },
     #[error(
         "the data directory {data_dir} is empty, and {store} holds the cluster {name:?} (identity {uid}), whose nodes trusted \
          other CAs: the keys with SHA-256 {recorded:?}, not {own:?}. To resume that cluster with all its data, set \
@@ -124,7 +124,7 @@ pub enum Refusal {
         data_dir: PathBuf,
         store: String,
         name: String,
-        uid: ClusterUid,
+        uid: ClusterIdentity,
         recorded: Vec<String>,
         own: Vec<String>,
     },

@@ -64,7 +64,7 @@ fn probe_with(bucket: &dyn Bucket, scope: Scope) -> BoxFuture<'_, Result<(), Pro
             unique_dir(now).map_err(|why| fail(bucket, "random numbers", why.to_string(), String::new(), true))?;
         let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
         let outcome = probe.run(scope).await;
-        probe.clean_up(now).await;
+        probe.delete_leftovers(now).await;
         outcome
     })
 }
@@ -194,7 +194,7 @@ impl Probe<'_> {
         from: &Version,
         body: &'static str,
     ) -> Result<Version, ProbeFailed> {
-        match settled_swap(self.bucket, key, from, body).await {
+        match resolved_swap(self.bucket, key, from, body).await {
             Ok(Resolved::Mine(version)) => Ok(version),
             Ok(_) => Err(self.unsuitable(check, "the store refused a swap from the version that it had just returned")),
             Err(e) => Err(self.error(check, &e)),
@@ -203,7 +203,7 @@ impl Probe<'_> {
 
     async fn stale_swap(&self, key: &str, stale: &Version) -> Result<(), ProbeFailed> {
         let check = "compare-and-swap (If-Match) from a stale version";
-        match settled_swap(self.bucket, key, stale, "stale").await {
+        match resolved_swap(self.bucket, key, stale, "stale").await {
             Ok(Resolved::Theirs(theirs)) if theirs.object.bytes[..] == *b"swapped twice" => Ok(()),
             Ok(_) => Err(self.unsuitable(check, "the store ignored the condition and replaced a newer object")),
             Err(e) => Err(self.error(check, &e)),
@@ -213,7 +213,7 @@ impl Probe<'_> {
     async fn swap_of_missing_object(&self, version: &Version) -> Result<(), ProbeFailed> {
         let check = "compare-and-swap (If-Match) of an object that does not exist";
         let key = self.key("nothing");
-        match settled_swap(self.bucket, &key, version, "x").await {
+        match resolved_swap(self.bucket, &key, version, "x").await {
             Ok(Resolved::Missing) => Ok(()),
             Ok(_) => {
                 let failed = self.unsuitable(check, "the store ignored the condition and created an object");
@@ -321,7 +321,7 @@ impl Probe<'_> {
     }
 
     /// Removes this probe's objects, and those of probes that were killed.
-    async fn clean_up(&self, now: u64) {
+    async fn delete_leftovers(&self, now: u64) {
         let mut keys: Vec<String> = match self.bucket.list(&self.dir, None, STALE_OBJECTS_MAX).await {
             Ok(listed) => listed.into_iter().map(|l| l.key).collect(),
             Err(e) => return tracing::debug!(error = %e, "objects of the start-up check not removed"),
@@ -341,7 +341,7 @@ async fn resolved_create(bucket: &dyn Bucket, key: &str, body: &'static str) -> 
     create_resolved(bucket, key, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
 }
 
-async fn settled_swap(
+async fn resolved_swap(
     bucket: &dyn Bucket,
     key: &str,
     from: &Version,

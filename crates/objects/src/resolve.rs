@@ -1,4 +1,4 @@
-//! Conditional writes with a resolved ("settled") outcome: after anything but success, reading the object decides (R3).
+//! Conditional writes with a resolved outcome: after anything but success, reading the object decides (R3).
 //!
 //! A lost response, a timeout, a closed connection or a 5xx does not show whether a write was applied, and "already
 //! exists" may refer to the writer's own earlier attempt. Every body carries its writer's token (term, session, nonce),
@@ -90,7 +90,7 @@ pub async fn swap_resolved(
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
 ) -> Result<Resolved> {
-    settle(bucket, key, expected, bytes, is_mine, Mode::Plain).await
+    resolve(bucket, key, expected, bytes, is_mine, Mode::Plain).await
 }
 
 /// [`swap_resolved`] that reports the first refusal as [`Resolved::Theirs`], even if the version has not changed.
@@ -101,7 +101,7 @@ pub(crate) async fn swap_probing(
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
 ) -> Result<Resolved> {
-    settle(bucket, key, Some(expected), bytes, is_mine, Mode::Probing).await
+    resolve(bucket, key, Some(expected), bytes, is_mine, Mode::Probing).await
 }
 
 /// [`create_resolved`] for writes that clients wait for: a stuck request is hedged instead of left to time out.
@@ -113,10 +113,10 @@ pub async fn create_hedged(
 ) -> Result<Resolved> {
     // Only remote stores are probed. A second write does not help a slow local disk.
     let hedge = bucket.needs_probe() && bytes.len() <= HEDGED_BYTES_MAX;
-    settle(bucket, key, None, bytes, is_mine, if hedge { Mode::Hedged } else { Mode::Plain }).await
+    resolve(bucket, key, None, bytes, is_mine, if hedge { Mode::Hedged } else { Mode::Plain }).await
 }
 
-async fn settle(
+async fn resolve(
     bucket: &dyn Bucket,
     key: &str,
     expected: Option<&Version>,
@@ -168,7 +168,7 @@ async fn settle(
             return Err(with_unknown_outcome(error, unclear));
         }
 
-        tracing::debug!(key, error = %error.reason, tries = tries.count, "conditional write not settled yet");
+        tracing::debug!(key, error = %error.reason, tries = tries.count, "conditional write not resolved yet");
         if is_throttled(&error) && started.elapsed() < THROTTLE_WINDOW {
             tries.pause = THROTTLE_PAUSE;
         }

@@ -95,8 +95,8 @@ async fn an_overwritten_swap_reports_that_it_may_have_been_applied() {
         inner.swap("k", Some(&ours.version), Bytes::from_static(b"theirs")).await.unwrap();
     };
     let swap = swap_resolved(&faulty, "k", Some(&first), Bytes::from_static(b"next"), &|b| b == b"next");
-    let (settled, ()) = tokio::join!(swap, overtake);
-    let Resolved::Theirs(theirs) = settled.unwrap() else { panic!("not theirs") };
+    let (resolved, ()) = tokio::join!(swap, overtake);
+    let Resolved::Theirs(theirs) = resolved.unwrap() else { panic!("not theirs") };
     assert!(theirs.ours_unclear && theirs.object.bytes == "theirs");
 }
 

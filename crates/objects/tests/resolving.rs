@@ -26,8 +26,8 @@ async fn swap(bucket: &dyn Bucket, from: &Version, text: &'static str) -> Result
     swap_resolved(bucket, KEY, Some(from), Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
 }
 
-fn mine(settled: Result<Resolved, BucketError>) -> Version {
-    match settled {
+fn mine(resolved: Result<Resolved, BucketError>) -> Version {
+    match resolved {
         Ok(Resolved::Mine(version)) => version,
         other => panic!("not mine: {other:?}"),
     }

@@ -118,14 +118,14 @@ fn to_kind(message: &Message) -> Kind {
         Message::PromiseAsk { election, term } => {
             Kind::PromiseAsk(wire::PromiseAsk { election: *election, term: term.0 })
         }
-        Message::Promised { election, term, process, end, stopping, store_age, building } => {
+        Message::Promised { election, term, process, end, stopping, bucket_age, building } => {
             Kind::Promised(wire::Promised {
                 election: *election,
                 term: term.0,
                 process: Some(process_to_wire(process)),
                 end: Some(run_to_wire(*end)),
                 stopping: *stopping,
-                store_age_ms: *store_age,
+                store_age_ms: *bucket_age,
                 building: *building,
             })
         }
@@ -133,11 +133,11 @@ fn to_kind(message: &Message) -> Kind {
             Kind::PromiseRefused(wire::PromiseRefused { election: *election, promised: promised.0 })
         }
         Message::HearsAsk { query, term } => Kind::HearsAsk(wire::HearsAsk { query: *query, term: term.0 }),
-        Message::Hears { query, incarnation, hears, primary_store_age } => Kind::Hears(wire::Hears {
+        Message::Hears { query, incarnation, hears, primary_bucket_age } => Kind::Hears(wire::Hears {
             query: *query,
             incarnation: incarnation_to_wire(*incarnation),
             hears: *hears,
-            primary_store_age_ms: *primary_store_age,
+            primary_store_age_ms: *primary_bucket_age,
         }),
         Message::ElectorGoneAsk { query, session } => {
             Kind::ElectorGoneAsk(wire::ElectorGoneAsk { query: *query, session: session_to_wire(*session) })
@@ -154,7 +154,7 @@ fn to_kind(message: &Message) -> Kind {
             to: to.as_ref().map(|to| to.as_str().to_owned()).unwrap_or_default(),
             reason: match reason {
                 TransferReason::Planned => wire::hand_over::Reason::Planned,
-                TransferReason::StoreUnreachable => wire::hand_over::Reason::StoreUnreachable,
+                TransferReason::BucketUnreachable => wire::hand_over::Reason::StoreUnreachable,
                 TransferReason::Refused => wire::hand_over::Reason::Refused,
             }
             .into(),
@@ -189,7 +189,7 @@ fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
             process: process_from_wire(m.process)?,
             end: run_from_wire(m.end)?,
             stopping: m.stopping,
-            store_age: m.store_age_ms,
+            bucket_age: m.store_age_ms,
             building: m.building,
         },
         Kind::PromiseRefused(m) => {
@@ -200,7 +200,7 @@ fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
             query: m.query,
             incarnation: incarnation_from_wire(&m.incarnation)?,
             hears: m.hears,
-            primary_store_age: m.primary_store_age_ms,
+            primary_bucket_age: m.primary_store_age_ms,
         },
         Kind::ElectorGoneAsk(m) => Message::ElectorGoneAsk { query: m.query, session: session_from_wire(&m.session)? },
         Kind::ElectorGone(m) => Message::ElectorGone { query: m.query, gone: m.gone },
@@ -210,7 +210,7 @@ fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
             term: term_from_wire(m.term)?,
             reason: match m.reason() {
                 wire::hand_over::Reason::Planned => TransferReason::Planned,
-                wire::hand_over::Reason::StoreUnreachable => TransferReason::StoreUnreachable,
+                wire::hand_over::Reason::StoreUnreachable => TransferReason::BucketUnreachable,
                 wire::hand_over::Reason::Refused => TransferReason::Refused,
                 wire::hand_over::Reason::Unspecified => {
                     return Err(bad("a leadership transfer with an unknown reason"));
@@ -243,7 +243,7 @@ fn report_to_wire(report: &NodeReport) -> wire::NodeReport {
         end: Some(run_to_wire(report.end)),
         leads: report.leads.map(|(term, serving)| wire::Leads { term: term.0, serving }),
         hears: report.hears.map(|term| term.0),
-        store_age_ms: report.store_age,
+        store_age_ms: report.bucket_age,
         stopping: report.stopping,
     }
 }
@@ -260,7 +260,7 @@ fn report_from_wire(report: wire::NodeReport) -> Result<NodeReport, InvalidMessa
         end: run_from_wire(report.end)?,
         leads,
         hears: report.hears.map(term_from_wire).transpose()?,
-        store_age: report.store_age_ms,
+        bucket_age: report.store_age_ms,
         stopping: report.stopping,
     })
 }
@@ -351,7 +351,7 @@ mod tests {
             end: Run { term: Term(7), last_index: LogIndex(1000) },
             leads: Some((Term(7), false)),
             hears: Some(Term(0)),
-            store_age: Some(0),
+            bucket_age: Some(0),
             stopping: true,
         }
     }
@@ -391,27 +391,27 @@ mod tests {
         let promised = |building| {
             let process = process("a");
             let stopping = false;
-            let store_age = None;
-            Message::Promised { election, term, process, end, stopping, store_age, building }
+            let bucket_age = None;
+            Message::Promised { election, term, process, end, stopping, bucket_age, building }
         };
         vec![
             Message::Beat(beat()),
             Message::Beat(ElectorHeartbeat { primary: None, nodes: vec![], quorum_lost: None, ..beat() }),
             Message::Report(report()),
-            Message::Report(NodeReport { leads: None, hears: None, store_age: None, stopping: false, ..report() }),
+            Message::Report(NodeReport { leads: None, hears: None, bucket_age: None, stopping: false, ..report() }),
             Message::PromiseAsk { election, term },
             promised(false),
             promised(true),
             Message::PromiseRefused { election, promised: term },
             Message::HearsAsk { query, term },
-            Message::Hears { query, incarnation: Incarnation(1), hears: true, primary_store_age: Some(0) },
-            Message::Hears { query, incarnation: Incarnation(1), hears: false, primary_store_age: None },
+            Message::Hears { query, incarnation: Incarnation(1), hears: true, primary_bucket_age: Some(0) },
+            Message::Hears { query, incarnation: Incarnation(1), hears: false, primary_bucket_age: None },
             Message::ElectorGoneAsk { query, session },
             Message::ElectorGone { query, gone: true },
             Message::ElectorResigns { session },
             Message::Elected { term, primary: process("a") },
             hand_over(None, TransferReason::Planned),
-            hand_over(Some("b"), TransferReason::StoreUnreachable),
+            hand_over(Some("b"), TransferReason::BucketUnreachable),
             hand_over(None, TransferReason::Refused),
             Message::Confirm { term, round: 6 },
             Message::Confirmed { term, round: 6, incarnation: Incarnation(2) },

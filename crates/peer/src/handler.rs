@@ -1,10 +1,10 @@
 //! The interface through which a node receives its peers' messages and connection events.
 
 use crate::error::{DialError, Lost};
-use crate::replicate::FollowerStream;
+use crate::replicate::ReplicaStream;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use netsy_api::ids::{ClusterUid, Incarnation, NodeId, Session};
+use netsy_api::ids::{ClusterIdentity, Incarnation, NodeId, Session};
 use netsy_api::peer::{CallStatus, NotRun};
 use std::collections::HashMap;
 use std::error::Error;
@@ -135,12 +135,12 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// The identity of this node's cluster. A caller that presents another one is refused.
-    fn cluster_uid(&self) -> Option<ClusterUid> {
+    fn cluster_uid(&self) -> Option<ClusterIdentity> {
         None
     }
 
     /// A node of another cluster with the same name expected a member with this node's ID here, and was refused.
-    fn claimed(&self, _by: &Remote, _cluster_uid: ClusterUid) {}
+    fn claimed(&self, _by: &Remote, _cluster_uid: ClusterIdentity) {}
 
     /// The response to [`describe`](crate::describe). Whoever passes TLS can request it.
     fn describe(&self) -> Bytes {
@@ -165,7 +165,7 @@ pub trait Handler: Send + Sync + 'static {
     fn forward(&self, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply>;
 
     /// Serves a replica's replication stream, whose first frame is a Follow. Dropping the stream ends it.
-    fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()>;
+    fn replicate(&self, from: &Arc<Remote>, stream: ReplicaStream) -> BoxFuture<'static, ()>;
 
     /// Handles a connection event.
     fn event(&self, event: PeerEvent);

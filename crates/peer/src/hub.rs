@@ -233,7 +233,7 @@ mod tests {
     use super::*;
     use crate::handler::{ForwardReply, ForwardRequest, Remote};
     use crate::outbox::Outbox;
-    use crate::replicate::FollowerStream;
+    use crate::replicate::ReplicaStream;
     use crate::tasks::Tasks;
     use crate::traffic::Counted;
     use bytes::Bytes;
@@ -256,7 +256,7 @@ mod tests {
             Box::pin(std::future::pending())
         }
 
-        fn replicate(&self, _: &Arc<Remote>, _: FollowerStream) -> BoxFuture<'static, ()> {
+        fn replicate(&self, _: &Arc<Remote>, _: ReplicaStream) -> BoxFuture<'static, ()> {
             Box::pin(std::future::ready(()))
         }
 

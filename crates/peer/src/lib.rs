@@ -43,8 +43,7 @@ pub use error::{CallError, DialError, Lost, NoResponse, NotSent, Outcome, SendEr
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};
 pub use peers::{Peer, Peers};
 pub use replicate::{
-    EncodedEntries, FollowerStream, FrameReceiver, FrameSender, FrameStream, PrimaryStream, append_frame,
-    decode_entries,
+    EncodedEntries, FrameReceiver, FrameSender, FrameStream, PrimaryStream, ReplicaStream, append_frame, decode_entries,
 };
 pub use traffic::Traffic;
 pub use version::{VERSION_MAX, VERSION_MIN, Versions};

@@ -6,7 +6,7 @@ use crate::error::{Lost, SendError};
 use crate::handler::{Direction, Handler, Remote};
 use crate::inbox::Inbox;
 use crate::outbox::{Outbox, pump};
-use crate::replicate::{Body, FollowerStream, PrimaryStream};
+use crate::replicate::{Body, PrimaryStream, ReplicaStream};
 use crate::reverse::Offers;
 use crate::tasks::Tasks;
 use crate::traffic::Counted;
@@ -15,7 +15,7 @@ use futures::FutureExt;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use http::{Method, Request, Response, Uri, Version};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_api::peer::{SessionFrame, session_frame};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -113,7 +113,7 @@ impl Link {
     }
 
     /// Passes a replica's stream to the `handler`.
-    pub(crate) fn replicate(&self, handler: &dyn Handler, stream: FollowerStream) {
+    pub(crate) fn replicate(&self, handler: &dyn Handler, stream: ReplicaStream) {
         let remote = self.remote.clone();
         let work = handler.replicate(&remote, stream);
         self.tasks.spawn(Box::pin(async move {
@@ -155,7 +155,7 @@ pub(crate) fn send_response_headers(respond: &mut SendResponse<Bytes>) -> Option
 pub(crate) async fn open_call(
     requests: &SendRequest<Bytes>,
     path: &'static str,
-    cluster_uid: Option<ClusterUid>,
+    cluster_uid: Option<ClusterIdentity>,
 ) -> Result<(h2::client::ResponseFuture, h2::SendStream<Bytes>), h2::Error> {
     let mut requests = requests.clone().ready().await?;
     let mut request = Request::new(());

@@ -15,7 +15,7 @@ use crate::link::{
 };
 use crate::member_list;
 use crate::outbox::{Outbox, pump};
-use crate::replicate::{Body, FollowerStream};
+use crate::replicate::{Body, ReplicaStream};
 use crate::reverse::{Offer, Offers};
 use crate::session::{no_hello, receive, stopping, validate_hello};
 use crate::socket::prepare;
@@ -27,7 +27,7 @@ use futures::FutureExt;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Request, Response};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_api::peer::{Refusal, SessionFrame, refusal, session_frame};
 use netsy_net::tls::PeerTls;
 use netsy_net::{Connection, Identity, Listeners, LogRateLimit, PendingHandshake, PendingHandshakes, Socket};
@@ -360,7 +360,7 @@ impl Accepting {
             }
             REPLICATE_PATH => {
                 let Some(()) = self.open(&mut respond, outbox.clone(), false) else { return };
-                let stream = FollowerStream::new(outbox, Body::Open(inbox));
+                let stream = ReplicaStream::new(outbox, Body::Open(inbox));
                 link.replicate(&*self.hub.handler, stream);
             }
             REVERSE_CALLS_PATH if link.client_side.get().is_none() => {
@@ -404,7 +404,7 @@ impl Accepting {
         Some(())
     }
 
-    async fn session(self: Arc<Self>, mut inbox: Inbox, cluster_uid: Option<ClusterUid>) {
+    async fn session(self: Arc<Self>, mut inbox: Inbox, cluster_uid: Option<ClusterIdentity>) {
         let config = &self.hub.config;
         let first = match timeout_at(self.deadline, inbox.next::<SessionFrame>()).await {
             Ok(Ok(Some(SessionFrame { kind: Some(session_frame::Kind::Hello(hello)) }))) => Some(hello),

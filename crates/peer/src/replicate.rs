@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// The Primary's end of a replication stream.
-pub type FollowerStream = FrameStream<PrimaryFrame, ReplicaFrame>;
+pub type ReplicaStream = FrameStream<PrimaryFrame, ReplicaFrame>;
 /// The replica's end of a replication stream. The replica opens it.
 pub type PrimaryStream = FrameStream<ReplicaFrame, PrimaryFrame>;
 

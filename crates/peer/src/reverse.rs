@@ -8,7 +8,7 @@ use crate::hub::Hub;
 use crate::inbox::Inbox;
 use crate::link::{Link, REVERSE_CALLS_PATH, REVERSE_REPLICATE_PATH, open_call, send_response_headers};
 use crate::outbox::{Outbox, pump};
-use crate::replicate::{Body, FollowerStream};
+use crate::replicate::{Body, ReplicaStream};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
@@ -89,5 +89,5 @@ fn serve_replica(hub: &Hub, link: &Link, send: SendStream<Bytes>, mut body: Recv
     }));
 
     let inbox = Inbox::new(body, config.message_bytes_max);
-    link.replicate(&*hub.handler, FollowerStream::new(outbox, Body::Open(inbox)));
+    link.replicate(&*hub.handler, ReplicaStream::new(outbox, Body::Open(inbox)));
 }

@@ -227,7 +227,7 @@ pub enum Command {
     /// `Event::BucketTested`.
     TestBucket(Term),
     /// Starts an object storage request.
-    Store {
+    Bucket {
         /// Identifies the request in its `BucketDone`.
         call: CallId,
         /// The request.

@@ -11,6 +11,7 @@
 //! R7, R8), `read` (R9), `membership` (R10, R11) and `delegation` (R15 to R18). `manifest_view` has those of R1.
 
 use crate::boot::Boot;
+use crate::bucket_health::BucketHealth;
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
 use crate::delegation::Delegations;
@@ -30,11 +31,10 @@ use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
 use crate::read::index::{ReplicaReads, confirm_response};
 use crate::read::{ReadStart, ReadTicket};
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
+use crate::replication::replica::Replica;
 use crate::replication::watch_floor::WatchFloor;
-use crate::store_health::StoreHealth;
 use crate::witness::Witness;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
@@ -63,12 +63,12 @@ pub struct Engine {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) log: LocalLog,
     pub(crate) disk: Disk,
-    pub(crate) store: StoreHealth,
+    pub(crate) bucket: BucketHealth,
     pub(crate) steadiness: Steadiness,
     pub(crate) manifest: ManifestView,
     pub(crate) nodes: Registry,
     pub(crate) failover: Failover,
-    pub(crate) follower: Follower,
+    pub(crate) replica: Replica,
     pub(crate) primary: Option<Box<Primary>>,
     pub(crate) reads: ReplicaReads,
     pub(crate) watches: WatchFloor,
@@ -110,12 +110,12 @@ impl Engine {
             lifecycle: Lifecycle::new(&stored),
             log: LocalLog::new(stored),
             disk: Disk::default(),
-            store: StoreHealth::new(now),
+            bucket: BucketHealth::new(now),
             steadiness: Steadiness::new(now, steady_after),
             manifest: ManifestView::new(now),
             nodes: Registry::new(now, &me, &address, nodes),
             failover: Failover::new(now),
-            follower: Follower::default(),
+            replica: Replica::default(),
             primary: None,
             reads,
             watches: WatchFloor::default(),
@@ -165,7 +165,7 @@ impl Engine {
             Event::PeerDown(node) => self.on_peer_down(node),
             Event::LocalDone(seq) => self.on_local_done(seq),
             Event::LogPiece { call, piece } => self.on_log_piece(call, piece),
-            Event::BucketDone { call, result } => self.on_store(call, result),
+            Event::BucketDone { call, result } => self.on_bucket_done(call, result),
             Event::StreamHello { stream, hello } => self.on_hello(stream, *hello),
             Event::FromReplica { stream, frame: ToPrimary::Receipt(receipt) } => self.on_receipt(stream, receipt),
             Event::FromReplica { stream, frame: ToPrimary::Alive(alive) } => {
@@ -184,27 +184,27 @@ impl Engine {
             Event::RemoveNode(node) => self.on_remove_node(node),
             Event::DiskFull(full) => self.disk.set_full(self.now, full),
             Event::DiskTask(task) => self.disk.set_task(task),
-            Event::Building(building) => self.follower_handler().on_building(building),
+            Event::Building(building) => self.replica_handler().on_building(building),
             Event::WatchLowest(lowest) => self.watches.set_lowest(lowest),
             Event::WatchFloorSet { floor, lowest } => self.on_watch_floor_set(floor, lowest),
             Event::CompactWanted(revision) => self.on_compact_wanted(revision),
             Event::SnapshotsFailed => {
-                self.follower.decline_snapshots(self.now);
-                self.follower_handler().send_alive();
+                self.replica.decline_snapshots(self.now);
+                self.replica_handler().send_alive();
             }
             Event::ManifestRead(call, state) => {
                 if let Some(purpose) = self.outbox.complete(call) {
-                    self.store.record_success(self.now);
+                    self.bucket.record_success(self.now);
                     self.on_manifest_read(purpose, ManifestRead::Found(state));
                 }
             }
             Event::PrimaryHeard(stream) => {
-                if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
+                if let Some(current) = self.replica.stream.as_mut().filter(|s| s.id == stream) {
                     current.last_heard = self.now;
                 }
             }
             Event::ChunkUploaded { term, seq, last } => {
-                self.store.record_success(self.now);
+                self.bucket.record_success(self.now);
                 self.on_chunk_uploaded(term, seq, last);
             }
             Event::ChunkTaken { term, by } => self.on_chunk_taken(term, by),
@@ -261,8 +261,8 @@ impl Engine {
             promised @ Message::Promised { .. } => self.election_handler().on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
             Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),
-            Message::Hears { query, incarnation, hears, primary_store_age } => {
-                self.on_hears(from, query, incarnation, hears, primary_store_age);
+            Message::Hears { query, incarnation, hears, primary_bucket_age } => {
+                self.on_hears(from, query, incarnation, hears, primary_bucket_age);
             }
             Message::ElectorGoneAsk { query, session } => {
                 let gone = self.failover.elector_is_gone(self.now, session, &self.config);
@@ -272,7 +272,7 @@ impl Engine {
             Message::ElectorResigns { session } => self.lock_handler().on_elector_resigns(session),
             Message::Elected { term, primary } => {
                 // Only news of an election shows that the node is running. An old manifest does not.
-                if self.follower.target.as_ref().is_none_or(|(known, _)| *known < term) {
+                if self.replica.target.as_ref().is_none_or(|(known, _)| *known < term) {
                     self.nodes.mark_running(&primary.node_id, &mut self.outbox);
                 }
                 self.failover.poll.hear(term, self.now, self.log.promised());
@@ -281,7 +281,7 @@ impl Engine {
             }
             Message::HandOver { term, to, reason } => self.on_transfer_request(from, term, to, reason),
             Message::Confirm { term, round } => {
-                let response = confirm_response(term, round, &self.log, &self.follower, &self.witness, &self.config);
+                let response = confirm_response(term, round, &self.log, &self.replica, &self.witness, &self.config);
                 if let Some(response) = response {
                     self.outbox.send(&from, response);
                 }
@@ -308,7 +308,7 @@ impl Engine {
         self.election_handler().tick();
         self.tick_poll();
         self.tick_health();
-        self.follower_handler().tick();
+        self.replica_handler().tick();
         self.tick_take_over();
         self.tick_primary();
         self.tick_change();
@@ -326,9 +326,9 @@ impl Engine {
 
     // ---- object storage responses ----
 
-    fn on_store(&mut self, call: CallId, result: BucketResult) {
+    fn on_bucket_done(&mut self, call: CallId, result: BucketResult) {
         let Some(purpose) = self.outbox.complete(call) else { return };
-        self.store.record(self.now, &result);
+        self.bucket.record(self.now, &result);
         match purpose {
             Purpose::RefreshManifest
             | Purpose::ReadConfirmation { .. }
@@ -385,7 +385,7 @@ impl Engine {
     }
 
     fn on_chunk_failed(&mut self, term: Term) {
-        self.store.record_upload_failure(self.now);
+        self.bucket.record_upload_failure(self.now);
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
             primary.uploads_failing_since.get_or_insert(self.now);
         }
@@ -461,7 +461,7 @@ impl Engine {
     pub fn committed(&self) -> LogIndex {
         match &self.primary {
             Some(primary) => primary.committed(),
-            None => self.follower.primary_commit.max(self.log.applied()),
+            None => self.replica.primary_commit.max(self.log.applied()),
         }
     }
 

@@ -10,6 +10,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
 pub mod boot;
+mod bucket_health;
 pub mod command;
 pub mod config;
 pub mod delegation;
@@ -36,7 +37,6 @@ pub mod read;
 pub mod rejection;
 mod replication;
 pub mod status;
-mod store_health;
 
 pub use membership::{quorum, witness};
 pub use replication::{commit, reconcile};

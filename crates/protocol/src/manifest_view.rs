@@ -142,7 +142,7 @@ impl ManifestView {
             if let Some(term) = self.pending_term.take() {
                 self.refreshed_term = self.refreshed_term.max(term);
             }
-            outbox.store(Purpose::RefreshManifest, BucketCall::ReadManifest);
+            outbox.call_bucket(Purpose::RefreshManifest, BucketCall::ReadManifest);
         }
     }
 
@@ -225,19 +225,19 @@ impl Engine {
 
     /// Follows the Primary of `term`, as a manifest or a peer reports it, if that term is the newest known.
     pub(crate) fn observe_primary(&mut self, term: Term, primary: ProcessId) {
-        let newer = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
+        let newer = self.replica.target.as_ref().is_none_or(|(known, _)| *known < term);
         if newer {
             // Only a term that exists is reported (R1), so this process is deposed even if it cannot read the manifest.
             if self.primary.as_ref().is_some_and(|p| p.term < term) && primary != self.config.me {
                 self.step_down();
             }
             self.nodes.look_up(self.now, &primary.node_id);
-            self.follower.target = Some((term, primary));
+            self.replica.target = Some((term, primary));
             // The back-off built up against the old Primary must not delay following the new one.
-            self.follower.retry_at = self.now;
-            self.follower.backoff = 0;
-            self.follower.leave_old_primary(term, &mut self.outbox);
-            self.follower_handler().tick();
+            self.replica.retry_at = self.now;
+            self.replica.backoff = 0;
+            self.replica.leave_old_primary(term, &mut self.outbox);
+            self.replica_handler().tick();
         }
     }
 }

@@ -26,7 +26,7 @@ pub struct NodeReport {
     /// The term of the Primary from which it has a live stream, if any.
     pub hears: Option<Term>,
     /// Milliseconds since it last reached object storage, or `None` if it never has.
-    pub store_age: Option<u64>,
+    pub bucket_age: Option<u64>,
     /// It is shutting down.
     pub stopping: bool,
 }
@@ -54,7 +54,7 @@ pub enum TransferReason {
     /// A shutdown, an operator's request or a failing disk. The successor has the Primary's whole log.
     Planned,
     /// It cannot reach object storage.
-    StoreUnreachable,
+    BucketUnreachable,
     /// An incomplete election left the Primary or another node with a promise for a later term.
     Refused,
 }
@@ -117,7 +117,7 @@ pub enum Message {
         /// It is shutting down.
         stopping: bool,
         /// Milliseconds since it last reached object storage.
-        store_age: Option<u64>,
+        bucket_age: Option<u64>,
         /// Its state is still being built from a snapshot.
         building: bool,
     },
@@ -144,7 +144,7 @@ pub enum Message {
         /// Whether it hears the Primary of that term.
         hears: bool,
         /// Milliseconds since that Primary last reached object storage, according to its heartbeats.
-        primary_store_age: Option<u64>,
+        primary_bucket_age: Option<u64>,
     },
     /// A node that has lost the Elector queries whether others have lost it too.
     ElectorGoneAsk {
@@ -303,7 +303,7 @@ pub struct PrimaryHeartbeat {
     /// The commit index.
     pub commit: LogIndex,
     /// Milliseconds since the Primary last reached object storage.
-    pub store_age: Option<u64>,
+    pub bucket_age: Option<u64>,
     /// New watches below this revision must be rejected.
     pub watch_floor: Option<Revision>,
     /// The recipient is to write the snapshots, and to merge and garbage-collect the object log (section 6).

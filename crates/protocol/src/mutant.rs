@@ -143,7 +143,7 @@ mutants! {
     RowsGoBeforeLogged "section 6, driver: a compaction deletes rows that are not yet in the object log";
     DeadRowsGoBeforeLogged "section 6, driver: obsolete lease and compaction rows are deleted before their entries are in the object log";
     RowsOfNewestGo "section 6, driver: rows are deleted for a compaction that was applied after the check of what the object log covers";
-    FoldUnchecked "section 6: chunks are merged into a segment without checking the chunk after it";
+    MergeUnchecked "section 6: chunks are merged into a segment without checking the chunk after it";
     RenewalLeavesNoEntry "R9, driver: a lease is renewed in a term that has no entry, so that an earlier Primary's expiry of it can still commit";
     ClockStopsAsleep "R9, driver: the lease clock stops while the machine is suspended";
     RecoverByTimer "R12: a timer starts a recovery without the lost voters";

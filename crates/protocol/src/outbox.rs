@@ -104,11 +104,11 @@ impl Outbox {
     }
 
     /// Starts an object storage call. It is in flight until it is completed or abandoned.
-    pub(crate) fn store(&mut self, purpose: Purpose, what: BucketCall) -> CallId {
+    pub(crate) fn call_bucket(&mut self, purpose: Purpose, what: BucketCall) -> CallId {
         self.last_call = CallId(self.last_call.0 + 1);
         let call = self.last_call;
         self.calls.insert(call, purpose);
-        self.push(Command::Store { call, what });
+        self.push(Command::Bucket { call, what });
         call
     }
 
@@ -120,7 +120,7 @@ impl Outbox {
         manifest: Manifest,
         elections: Option<Elections>,
     ) {
-        self.store(purpose, BucketCall::SwapManifest { expected, manifest: Box::new(manifest), elections });
+        self.call_bucket(purpose, BucketCall::SwapManifest { expected, manifest: Box::new(manifest), elections });
     }
 
     pub(crate) fn in_flight(&self, which: impl Fn(&Purpose) -> bool) -> bool {

@@ -88,13 +88,13 @@ pub struct Status {
     /// This node's state is still being built from a snapshot.
     pub building: bool,
     /// Milliseconds since this node last reached object storage, or `None` if it never has.
-    pub store_age: Option<Millis>,
+    pub bucket_age: Option<Millis>,
 }
 
 impl Engine {
     /// The Primary, if it serves requests as far as known here.
     pub fn serving_primary(&self) -> Option<&ProcessId> {
-        let (term, process) = self.follower.target.as_ref()?;
+        let (term, process) = self.replica.target.as_ref()?;
         let serves = match &self.primary {
             Some(primary) => primary.serves(),
             None => self.hears(*term),
@@ -139,9 +139,9 @@ impl Engine {
         });
         Status {
             role,
-            term: self.follower.target.as_ref().map_or(Term(0), |(term, _)| *term),
+            term: self.replica.target.as_ref().map_or(Term(0), |(term, _)| *term),
             promised: self.log.promised(),
-            primary: self.follower.target.clone(),
+            primary: self.replica.target.clone(),
             primary_ready: self.serving_primary().is_some(),
             elector: self.failover.lock.elector().cloned(),
             is_elector: self.failover.lock.held,
@@ -155,8 +155,8 @@ impl Engine {
             in_object_log: self.primary.as_ref().map_or(LogIndex(0), |p| p.uploaded),
             nodes: nodes.collect(),
             stopping: self.lifecycle.is_stopping(),
-            building: self.follower.building,
-            store_age: self.store.age(now),
+            building: self.replica.building,
+            bucket_age: self.bucket.age(now),
         }
     }
 }

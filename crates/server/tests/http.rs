@@ -233,7 +233,7 @@ async fn the_status_has_its_documented_fields_and_no_client_data() {
         kv.put(put("a-secret-key", "a-secret-value")).await.unwrap();
     }
     eventually("a snapshot", || server.node.metrics().snapshots.load(Ordering::Relaxed) > 0).await;
-    eventually("the start of the history", || server.node.archive_status().history_start.is_some()).await;
+    eventually("the start of the history", || server.node.bucket_status().history_start.is_some()).await;
     let text = server.get("/status?history").await.1;
     assert!(!text.contains("secret"), "{text}");
     let history = serde_json::from_str::<Value>(&text).unwrap()["history"].take();

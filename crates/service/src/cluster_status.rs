@@ -9,7 +9,8 @@ use netsy_node::report::{
     Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
 };
 use netsy_node::{
-    ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Overview, Progress, Restorability, SnapshotSeen, Tolerance,
+    ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Progress, Restorability, SnapshotSeen, StatusView,
+    Tolerance,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -19,13 +20,13 @@ use std::time::Duration;
 /// result a later status has.
 pub async fn of(service: &Service) -> ClusterStatus {
     let node = service.node();
-    let (overview, health) = tokio::join!(node.overview(), node.health_of_nodes());
+    let (status_view, health) = tokio::join!(node.status_view(), node.health_of_nodes());
     let verdict = node.restorability().await;
 
     let status = node.status();
     let migration = service.migration_view();
-    let tolerance = node.tolerance(&overview, &health);
-    Facts { service, overview, health, verdict, status, migration, tolerance }.to_status()
+    let tolerance = node.tolerance(&status_view, &health);
+    Facts { service, status_view, health, verdict, status, migration, tolerance }.to_status()
 }
 
 /// The recent samples of the write counters, oldest first. None is newer than the `status`.
@@ -38,7 +39,7 @@ pub fn history(service: &Service, status: &ClusterStatus) -> Vec<Sample> {
 /// What several fields rest on. It is read once, so that they agree.
 struct Facts<'a> {
     service: &'a Service,
-    overview: Overview,
+    status_view: StatusView,
     health: BTreeMap<NodeId, NodeHealth>,
     verdict: Restorability,
     status: NodeStatus,
@@ -48,24 +49,24 @@ struct Facts<'a> {
 
 impl Facts<'_> {
     fn to_status(&self) -> ClusterStatus {
-        let overview = &self.overview;
+        let status_view = &self.status_view;
         let now = sample(&self.service.write_sample());
-        let nodes = overview.cluster.nodes.iter().zip(&overview.progress);
+        let nodes = status_view.cluster.nodes.iter().zip(&status_view.progress);
 
         let mut status = ClusterStatus {
             time_ms: netsy_runtime::unix_time().as_millis() as u64,
             up_ms: now.up_ms,
-            seen_by: overview.cluster.seen_by.as_str().to_owned(),
+            seen_by: status_view.cluster.seen_by.as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             commit: None,
             cluster: self.cluster(),
-            trouble: overview.problems(&self.verdict, &self.health),
+            trouble: status_view.problems(&self.verdict, &self.health),
             conditions: self.health.values().flat_map(|report| &report.conditions).cloned().collect(),
             slow: self.health.iter().filter_map(slow_node).collect(),
             nodes: nodes.map(|(view, progress)| self.node(view, *progress)).collect(),
             database: self.database(),
             writes: now.writes,
-            elections: overview.elections.iter().map(election).collect(),
+            elections: status_view.elections.iter().map(election).collect(),
             bucket: self.bucket(),
             history: None,
         };
@@ -78,7 +79,7 @@ impl Facts<'_> {
 
     fn cluster(&self) -> Cluster {
         let node = self.service.node();
-        let view = &self.overview.cluster;
+        let view = &self.status_view.cluster;
 
         let electorate = node.electorate();
         let encryption = node
@@ -107,14 +108,14 @@ impl Facts<'_> {
             spare_voters: self.tolerance.spare(),
             voters_confirmed: self.tolerance.is_confirmed,
             quorum_lost: view.quorum_lost.clone(),
-            quorum_late: self.overview.quorum_late,
-            committed: self.overview.committed.0,
+            quorum_late: self.status_view.quorum_late,
+            committed: self.status_view.committed.0,
             revision: node.revision().0,
         }
     }
 
     fn node(&self, view: &NodeView, progress: Option<Progress>) -> Node {
-        let cluster = &self.overview.cluster;
+        let cluster = &self.status_view.cluster;
         let id = &view.node_id;
         let voter_lost = has_lost_vote(view);
 
@@ -138,8 +139,8 @@ impl Facts<'_> {
             log_end: progress.map(|progress| progress.held.0),
             known_by: progress.map(|progress| source_name(progress.known_by).to_owned()),
             lag_entries: progress.and_then(|progress| progress.lag),
-            unarchived_entries: progress.map(|progress| progress.unarchived),
-            unarchived_seconds: progress.and_then(|progress| progress.unarchived_age).map(seconds),
+            unarchived_entries: progress.map(|progress| progress.not_uploaded),
+            unarchived_seconds: progress.and_then(|progress| progress.not_uploaded_age).map(seconds),
         }
     }
 
@@ -152,7 +153,7 @@ impl Facts<'_> {
             prefix_quotas: self.prefix_quotas(),
             exempt_prefixes: node.exempt_prefixes(),
             compact_revision: node.compact_revision().0.max(0),
-            keys: self.overview.keys,
+            keys: self.status_view.keys,
             leases: self.status.leases,
             watches: node.watch_hub().stats().watchers,
         }
@@ -170,7 +171,7 @@ impl Facts<'_> {
 
     fn bucket(&self) -> Bucket {
         let node = self.service.node();
-        let view = &self.overview.bucket;
+        let view = &self.status_view.bucket;
         let metrics = node.metrics();
 
         let verdict = Verdict {
@@ -185,10 +186,10 @@ impl Facts<'_> {
         });
 
         Bucket {
-            place: self.overview.cluster.store.clone(),
-            in_data_directory: node.is_store_in_data_dir(),
+            place: self.status_view.cluster.store.clone(),
+            in_data_directory: node.is_bucket_in_data_dir(),
             answered_seconds_ago: view.answered.map(seconds),
-            trouble: view.trouble.clone(),
+            trouble: view.fault.clone(),
             last_entry: view.last_index.0,
             revision: view.revision.0,
             verdict,

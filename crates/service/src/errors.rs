@@ -11,7 +11,7 @@ const NOT_PRIMARY: &str = "etcdserver: no leader (this node is not the Primary)"
 
 /// The causes of a failure that forwarding acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum StatusCause {
     /// The request was not executed, because this node is not the Primary.
     NotPrimary,
     /// The revision is already compacted.
@@ -19,7 +19,7 @@ pub(crate) enum Cause {
     Other,
 }
 
-impl Cause {
+impl StatusCause {
     /// The inverse of [`status`], and the only code that reads a status's text. A status has only a code and a text,
     /// and each of these causes shares its code with others.
     pub(crate) fn of(status: &Status) -> Self {
@@ -128,10 +128,10 @@ mod tests {
 
     #[test]
     fn a_cause_survives_the_conversion_to_a_status() {
-        let cause = |error: NodeError| Cause::of(&status(error));
-        assert_eq!(cause(Unavailable::NotPrimary.into()), Cause::NotPrimary);
-        assert_eq!(cause(NodeError::Mvcc(netsy_mvcc::Error::Compacted)), Cause::Compacted);
-        assert_eq!(cause(NodeError::Mvcc(netsy_mvcc::Error::FutureRevision)), Cause::Other);
-        assert_eq!(Cause::of(&no_leader()), Cause::Other);
+        let cause = |error: NodeError| StatusCause::of(&status(error));
+        assert_eq!(cause(Unavailable::NotPrimary.into()), StatusCause::NotPrimary);
+        assert_eq!(cause(NodeError::Mvcc(netsy_mvcc::Error::Compacted)), StatusCause::Compacted);
+        assert_eq!(cause(NodeError::Mvcc(netsy_mvcc::Error::FutureRevision)), StatusCause::Other);
+        assert_eq!(StatusCause::of(&no_leader()), StatusCause::Other);
     }
 }

@@ -235,7 +235,7 @@ pub(crate) async fn run_other_cluster(world: &Arc<World>, config: NodeConfig) {
         let settings = netsy_node::NodeSettings::new(config);
         let open = || Opened::with_settings(&settings, buckets.clone());
         let node =
-            Node::start_on(netsy_node::wait_for_storage(open, netsy_node::StartError::storage_is_out).await?, None)?;
+            Node::start_on(netsy_node::wait_for_bucket(open, netsy_node::StartError::bucket_is_out).await?, None)?;
         let put = PutRequest { key: "other".into(), ..PutRequest::default() };
         let written = node.serving().await.is_ok() && node.write(WriteRequest::Put(put)).await.is_ok();
         let exit = node.close(async {}).await;

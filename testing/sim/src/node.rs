@@ -11,7 +11,7 @@ use netsy_net::Listener;
 use netsy_node::membership::{Join, MemberFlags};
 use netsy_node::{
     Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, Refusal, StartError, StartFailure,
-    StartFiles, wait_for_storage,
+    StartFiles, wait_for_bucket,
 };
 use netsy_runtime::simulation::{self, Point, Simulator};
 use netsy_service::auth::AuthOptions;
@@ -184,13 +184,13 @@ pub(crate) async fn open(
     mut settings: NodeSettings,
     listen: impl FnOnce(),
 ) -> Result<Opened, StartFailure> {
-    let (buckets, is_outage) = (bucket::buckets(process), StartFailure::storage_is_out);
+    let (buckets, is_outage) = (bucket::buckets(process), StartFailure::bucket_is_out);
     if settings.member.is_some() {
-        wait_for_storage(|| netsy_node::ask_members(&settings, &buckets, false), is_outage).await?;
+        wait_for_bucket(|| netsy_node::ask_members(&settings, &buckets, false), is_outage).await?;
         settings.has_asked_members = true;
     }
     listen();
-    wait_for_storage(|| Opened::attempt(&settings, buckets.clone()), is_outage).await
+    wait_for_bucket(|| Opened::attempt(&settings, buckets.clone()), is_outage).await
 }
 
 /// Opens and starts the process's node.

@@ -137,7 +137,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::CopiesMinStaysRaised,
     Mutant::DepartedNodeNeverReturns,
     // In `staged.rs`.
-    Mutant::FoldUnchecked,
+    Mutant::MergeUnchecked,
     // In `scenarios.rs`.
     Mutant::BlindFirstManifest,
     Mutant::NobodyElects,

@@ -13,6 +13,6 @@ fn a_watch_floor_without_a_compaction_is_a_violation() {
 #[test]
 fn a_seal_in_a_gap_is_not_merged_into_a_segment() {
     assert_eq!(merge_across_a_stale_seal(None).violations, [""; 0]);
-    let violations = merge_across_a_stale_seal(Some(Mutant::FoldUnchecked)).violations;
+    let violations = merge_across_a_stale_seal(Some(Mutant::MergeUnchecked)).violations;
     assert!(violations.iter().any(|violation| violation.contains("is not the object log's")), "{violations:?}");
 }

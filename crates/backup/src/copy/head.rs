@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::restore::{check_empty, random};
 use crate::retention::Retention;
 use crate::timeline::Timeline;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
+use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce};
 use netsy_bucket::control::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyedBucket, lacks_key};
@@ -20,7 +20,7 @@ pub(super) struct Head {
     origin: Option<String>,
     /// The source's first seal, as [`Head::claim`] found it.
     pub(super) source_seal: Option<ChunkSeq>,
-    cluster_uid: Option<ClusterUid>,
+    cluster_uid: Option<ClusterIdentity>,
     pub(super) replication: Option<Replication>,
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
@@ -86,7 +86,7 @@ impl Head {
     }
 
     pub(super) fn other_history(&self, source: &Timeline) -> Error {
-        let named = |name: &str, uid: Option<ClusterUid>| match uid {
+        let named = |name: &str, uid: Option<ClusterIdentity>| match uid {
             Some(uid) => format!("{name} with identity {uid}"),
             None => name.to_owned(),
         };

@@ -4,7 +4,7 @@ use super::{Catalog, Timeline};
 use crate::error::{Result, listed};
 use crate::point::{Moment, now};
 use crate::retention::Retention;
-use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
+use netsy_api::ids::{ClusterIdentity, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_bucket::control::complete_until::CompleteUntil;
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration};
@@ -27,7 +27,7 @@ const LISTINGS_MAX: usize = 3;
 /// What `cluster.json` and `elector.json` record about the log. They are read before the log is listed.
 #[derive(Default)]
 pub(crate) struct Claims {
-    pub(super) cluster_uid: Option<ClusterUid>,
+    pub(super) cluster_uid: Option<ClusterIdentity>,
     pub(super) databases: Vec<Incarnation>,
     pub(crate) replication: Option<Replication>,
     /// `None` for a backup, which may hold both plaintext and encrypted objects.

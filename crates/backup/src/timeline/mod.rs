@@ -21,7 +21,7 @@ use crate::state::State;
 use completeness::Claims;
 use etcd_copy::EtcdCopy;
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
+use netsy_api::ids::{ChunkSeq, ClusterIdentity, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::control::placeholder::{BackupState, ClusterObject, Contents};
 use netsy_bucket::encryption::KeyedBucket;
@@ -181,7 +181,7 @@ impl Timeline {
     }
 
     /// `None` for a cluster that has no identity yet, and for its backups.
-    pub fn cluster_uid(&self) -> Option<ClusterUid> {
+    pub fn cluster_uid(&self) -> Option<ClusterIdentity> {
         self.claims.cluster_uid
     }
 

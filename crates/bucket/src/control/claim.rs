@@ -4,7 +4,7 @@ use crate::control::extras;
 use crate::control::feature_level::FeatureLevel;
 use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ClusterUid, Nonce};
+use netsy_api::ids::{ClusterIdentity, Nonce};
 use netsy_objects::bucket::{Bucket, BucketError, Version};
 use netsy_objects::layout;
 use netsy_objects::layout::PROBE_PREFIX;
@@ -22,7 +22,7 @@ pub struct Claim {
     /// The name of the cluster that is to move here.
     pub cluster_id: String,
     /// That cluster's identity.
-    pub cluster_uid: ClusterUid,
+    pub cluster_uid: ClusterIdentity,
     /// Random.
     pub claim: Nonce,
 }
@@ -56,7 +56,7 @@ pub enum ClaimError {
 
 impl Claim {
     /// `claim` must be random.
-    pub fn new(cluster_id: &str, cluster_uid: ClusterUid, claim: Nonce) -> Self {
+    pub fn new(cluster_id: &str, cluster_uid: ClusterIdentity, claim: Nonce) -> Self {
         Self { schema_version: SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), cluster_uid, claim }
     }
 

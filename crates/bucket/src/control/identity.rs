@@ -2,25 +2,25 @@
 
 use crate::control::extras;
 use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
-use netsy_api::ids::{ClusterUid, Nonce};
+use netsy_api::ids::{ClusterIdentity, Nonce};
 use serde::{Deserialize, Serialize};
 
 /// `identity.json`: created once, by the first node that finds none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterIdentity {
+pub struct IdentityObject {
     schema_version: u32,
     /// The identity.
-    pub cluster_uid: ClusterUid,
+    pub cluster_uid: ClusterIdentity,
 }
 
-impl ClusterIdentity {
+impl IdentityObject {
     /// The object for the cluster with this identity.
-    pub fn new(cluster_uid: ClusterUid) -> Self {
+    pub fn new(cluster_uid: ClusterIdentity) -> Self {
         Self { schema_version: SCHEMA_VERSION, cluster_uid }
     }
 }
 
-impl JsonObject for ClusterIdentity {
+impl JsonObject for IdentityObject {
     const WHAT: &'static str = "the cluster identity identity.json";
 
     fn schema_version(&self) -> u32 {
@@ -34,12 +34,12 @@ impl JsonObject for ClusterIdentity {
 
 impl ClusterManifest {
     /// `None` until a release that knows identities has written the manifest.
-    pub fn cluster_uid(&self) -> Option<ClusterUid> {
+    pub fn cluster_uid(&self) -> Option<ClusterIdentity> {
         extras::CLUSTER_UID.get(&self.extra)
     }
 
     /// Older releases keep the field when they rewrite the manifest.
-    pub fn set_cluster_uid(&mut self, uid: ClusterUid) {
+    pub fn set_cluster_uid(&mut self, uid: ClusterIdentity) {
         extras::CLUSTER_UID.set(&mut self.extra, &uid);
     }
 

@@ -6,7 +6,7 @@ use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEM
 use crate::control::replication::Replication;
 use crate::format::LogPoint;
 use crate::read::ReadError;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce, UnixMillis};
+use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce, UnixMillis};
 use netsy_objects::bucket::{Bucket, Version};
 use netsy_objects::layout;
 use netsy_objects::resolve::{Resolved, swap_resolved};
@@ -31,7 +31,7 @@ pub struct Placeholder {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupDetails {
     /// The source's identity, once it has one.
-    pub cluster_uid: Option<ClusterUid>,
+    pub cluster_uid: Option<ClusterIdentity>,
     /// How long points are kept. `None`: forever.
     pub retention_ms: Option<u64>,
     /// The source's settings at the last run. `None` if a release that does not record them made that run.
@@ -55,7 +55,7 @@ enum StoredContents {
         origin: Option<String>,
         state: Option<BackupState>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        cluster_uid: Option<ClusterUid>,
+        cluster_uid: Option<ClusterIdentity>,
         #[serde(skip_serializing_if = "Option::is_none")]
         retention_ms: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]

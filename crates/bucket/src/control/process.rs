@@ -35,7 +35,7 @@ pub(crate) struct Place {
 }
 
 /// A store's URL and endpoint, for messages.
-pub fn store_location(url: String, endpoint: &str) -> String {
+pub fn bucket_location(url: String, endpoint: &str) -> String {
     if endpoint.is_empty() { url } else { format!("{url} (at {endpoint})") }
 }
 
@@ -93,7 +93,7 @@ impl Registration {
 
     /// The [location](store_location) of the store that the node last registered in.
     pub fn probed_location(&self) -> Option<String> {
-        Some(store_location(extras::PROBED_STORE.get(&self.extra)?, &self.probed_endpoint().unwrap_or_default()))
+        Some(bucket_location(extras::PROBED_STORE.get(&self.extra)?, &self.probed_endpoint().unwrap_or_default()))
     }
 
     /// That store's [endpoint](netsy_objects::Bucket::endpoint). `None` from an older release.

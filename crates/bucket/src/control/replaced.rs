@@ -1,13 +1,13 @@
 //! Finds a cluster that a restored etcd snapshot has moved below `replaced/`.
 
-use crate::control::identity::ClusterIdentity;
+use crate::control::identity::IdentityObject;
 use crate::control::manifest::{ClusterManifest, JsonObject};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_objects::retry::{list_all, retried};
 use netsy_objects::{Bucket, Result, layout};
 
 /// The URL of the newest copy of the cluster with identity `uid`.
-pub async fn find(bucket: &dyn Bucket, uid: ClusterUid) -> Result<Option<String>> {
+pub async fn find(bucket: &dyn Bucket, uid: ClusterIdentity) -> Result<Option<String>> {
     for listed in list_all(bucket, layout::REPLACED, None).await?.iter().rev() {
         let Some((prefix, name)) = listed.key.rsplit_once('/') else { continue };
         if ![layout::IDENTITY, layout::CLUSTER].contains(&name) {
@@ -23,9 +23,9 @@ pub async fn find(bucket: &dyn Bucket, uid: ClusterUid) -> Result<Option<String>
 }
 
 /// Damage may have been the reason for the restore, so either object may be unreadable.
-fn identity_in(name: &str, json: &[u8]) -> Option<ClusterUid> {
+fn identity_in(name: &str, json: &[u8]) -> Option<ClusterIdentity> {
     match name {
-        layout::IDENTITY => Some(ClusterIdentity::from_json(json).ok()?.cluster_uid),
+        layout::IDENTITY => Some(IdentityObject::from_json(json).ok()?.cluster_uid),
         _ => ClusterManifest::from_json(json).ok()?.cluster_uid(),
     }
 }

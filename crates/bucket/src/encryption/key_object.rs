@@ -96,8 +96,8 @@ impl KeyObject {
     ) -> Result<bool> {
         let key = format!("{prefix}{}", layout::data_key(self.id));
         let bytes = self.to_json().map_err(|error| BucketError::refused("swap", &key, error))?;
-        let settled = swap_resolved(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
-        Ok(matches!(settled, Resolved::Mine(_)))
+        let resolved = swap_resolved(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
+        Ok(matches!(resolved, Resolved::Mine(_)))
     }
 
     /// The names of its wrapping keys, each once.

@@ -6,16 +6,15 @@
 mod lines;
 mod values;
 
-use crate::control::identity::ClusterIdentity;
+use crate::control::identity::IdentityObject;
 use crate::control::import::{ImportLock, ImportReport};
 use crate::control::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration, SnapshotManifest};
 use crate::control::placeholder::Placeholder;
 use crate::encryption::{EncryptedSnapshotManifest, KeyObject, key_id_of};
 use crate::format::encrypted::decrypt;
 use crate::format::file::{read_header, verified_header};
-use crate::format::{DataKey, hex};
 use crate::format::{
-    FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
+    DataKey, FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, hex, legacy, record,
 };
 use bytes::Bytes;
 use lines::Lines;
@@ -246,7 +245,7 @@ fn inspect_json(name: &str, bytes: &Bytes, key: Option<&DataKey>, lines: &mut Li
     } else if has("counter") || name.ends_with(netsy_objects::layout::ELECTOR) {
         ("elector lock", ElectorLock::from_json(bytes).map(drop))
     } else if has("cluster_uid") || name.ends_with(netsy_objects::layout::IDENTITY) {
-        ("identity", ClusterIdentity::from_json(bytes).map(drop))
+        ("identity", IdentityObject::from_json(bytes).map(drop))
     } else {
         ("registration", Registration::from_json(bytes).map(drop))
     };

@@ -164,14 +164,14 @@ impl LogListing {
 pub struct ObjectLog {
     bucket: KeyedBucket,
     cluster_id: Arc<str>,
-    unsettled: Arc<Mutex<Option<Unsettled>>>,
+    unresolved: Arc<Mutex<Option<Unresolved>>>,
     /// Limit on the memory of the objects that a read has decoded ahead, in bytes.
     pub(crate) decoded_bytes_max: u64,
 }
 
 /// The chunk whose creation has no outcome yet.
 #[derive(Debug)]
-struct Unsettled {
+struct Unresolved {
     /// Its number, and its checksum before encryption.
     chunk: (ChunkSeq, u64),
     /// What every attempt sends, even if the data key changes meanwhile (R3).
@@ -181,7 +181,7 @@ struct Unsettled {
 impl ObjectLog {
     /// The log of `cluster_id`. Reading an object of another cluster is an error.
     pub fn new(bucket: KeyedBucket, cluster_id: &str) -> Self {
-        Self { bucket, cluster_id: cluster_id.into(), unsettled: Arc::default(), decoded_bytes_max: DECODED_BYTES_MAX }
+        Self { bucket, cluster_id: cluster_id.into(), unresolved: Arc::default(), decoded_bytes_max: DECODED_BYTES_MAX }
     }
 
     /// Replaces [`DECODED_BYTES_MAX`] in later reads. Objects that are not decoded yet may take half as much again.
@@ -248,14 +248,14 @@ impl ObjectLog {
             return self.create_as_is(chunk).await;
         }
         let id = (chunk.meta.seq, chunk.file.checksum);
-        let sent = self.unsettled.lock().as_ref().filter(|sent| sent.chunk == id).map(|sent| sent.file.clone());
+        let sent = self.unresolved.lock().as_ref().filter(|sent| sent.chunk == id).map(|sent| sent.file.clone());
         let file = match sent {
             Some(file) => file,
             None => self.encrypt(chunk).await?,
         };
-        *self.unsettled.lock() = Some(Unsettled { chunk: id, file: file.clone() });
+        *self.unresolved.lock() = Some(Unresolved { chunk: id, file: file.clone() });
         let created = self.create_as_is(&NewChunk { meta: chunk.meta.clone(), file }).await?;
-        self.unsettled.lock().take_if(|sent| sent.chunk == id);
+        self.unresolved.lock().take_if(|sent| sent.chunk == id);
         Ok(created)
     }
 

@@ -15,7 +15,7 @@ pub(crate) fn seq_after_conflict(taken: ChunkSeq) -> Option<ChunkSeq> {
 
 /// Section 6: the last chunk of a run is merged only if the log continues from it.
 pub(crate) fn chunk_to_check(run: &[ChunkInfo]) -> Option<&ChunkInfo> {
-    if is_mutant("FoldUnchecked") {
+    if is_mutant("MergeUnchecked") {
         return None;
     }
     run.last()

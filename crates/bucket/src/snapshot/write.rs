@@ -200,8 +200,9 @@ async fn create_manifest(
     let index = manifest.last_index;
     let bytes = encode_snapshot_manifest(manifest, key)?;
     let is_mine = |found: &[u8]| found == &bytes[..];
-    let settled = create_resolved(&**bucket, &layout::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
-    match settled {
+    let resolved =
+        create_resolved(&**bucket, &layout::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
+    match resolved {
         Resolved::Mine(_) => Ok(()),
         // Another node wrote this snapshot meanwhile. If it is missing, it has been garbage-collected too.
         Resolved::Theirs(_) | Resolved::Missing => Err(WriteError::NotNewer { wanted: index, existing: index }),

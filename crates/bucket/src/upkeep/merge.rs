@@ -125,7 +125,7 @@ pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) 
 #[derive(Debug)]
 pub struct MergeError {
     /// The segments that were written nonetheless.
-    pub folded: Vec<CheckedSegment>,
+    pub merged: Vec<CheckedSegment>,
     /// The first error.
     pub error: ReadError,
 }
@@ -137,13 +137,13 @@ pub async fn merge_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<Chec
     loop {
         match merge_listed(log, policy, &mut merged).await {
             Ok(None) => return Ok(merged),
-            Ok(Some(error)) => return Err(MergeError { folded: merged, error }),
+            Ok(Some(error)) => return Err(MergeError { merged, error }),
             // Another node may have merged it since the listing, or a snapshot may cover it. It is really missing only
             // if it is listed again.
             Err(ReadError::Missing { key }) if gone.len() < RELISTS_MAX && gone.insert(key.clone()) => {
                 tracing::debug!(%key, "an object was deleted while chunks were merged: listing again");
             }
-            Err(error) => return Err(MergeError { folded: merged, error }),
+            Err(error) => return Err(MergeError { merged, error }),
         }
     }
 }

@@ -21,7 +21,7 @@ pub enum Tried {
 
 /// The result of a check.
 #[derive(Clone, Debug, Default)]
-pub struct KeyFindings {
+pub struct KeyFaults {
     /// Why a data key that a restore needs cannot be obtained.
     pub unusable: Option<BucketError>,
     /// A sentence for each wrapping key that does not unwrap the current data key. Empty after [`Tried::Any`].
@@ -43,14 +43,14 @@ impl UnwrapCheck {
         settings: &'a KeySettings,
         current: KeyId,
         tried: Tried,
-    ) -> BoxFuture<'a, Result<KeyFindings>> {
+    ) -> BoxFuture<'a, Result<KeyFaults>> {
         Box::pin(async move {
-            let mut findings = KeyFindings::default();
+            let mut faults = KeyFaults::default();
             let needed = match self.needed(&**bucket, current).await {
                 Ok(needed) => needed,
                 Err(error) if error.kind == ErrorKind::Refused => {
-                    findings.unusable = Some(error);
-                    return Ok(findings);
+                    faults.unusable = Some(error);
+                    return Ok(faults);
                 }
                 Err(error) => return Err(error),
             };
@@ -68,18 +68,18 @@ impl UnwrapCheck {
                         match try_unwrap(&alone, object, retries).await {
                             Ok(()) => is_unwrapped = true,
                             Err(error) => {
-                                findings.failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason));
+                                faults.failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason));
                             }
                         }
                     }
                     retries = 0;
                 }
                 if !is_unwrapped && let Err(error) = try_unwrap(settings, object, retries).await {
-                    findings.unusable = Some(error);
+                    faults.unusable = Some(error);
                     break;
                 }
             }
-            Ok(findings)
+            Ok(faults)
         })
     }
 

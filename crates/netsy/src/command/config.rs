@@ -5,7 +5,7 @@ use super::config_live;
 use super::status_text::aligned;
 use super::terminal::say;
 use crate::command::etcd;
-use crate::config::{self, Effective, Source};
+use crate::config::{self, Effective, SettingSource};
 use crate::logs;
 use anyhow::Context;
 use clap::{Args, Subcommand};
@@ -43,7 +43,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
         logs::on_stderr("These are the settings of `netsy etcd`.");
 
         // Otherwise a member takes the name of the cluster in the bucket.
-        (config, effective.iter().any(|line| line.key == "cluster_id" && matches!(line.source, Source::File)))
+        (config, effective.iter().any(|line| line.key == "cluster_id" && matches!(line.source, SettingSource::File)))
     } else {
         let mut loaded = args.cluster.load().inspect_err(|_| {
             logs::on_stderr(
@@ -74,9 +74,9 @@ fn table(effective: &[Effective]) -> String {
     let mut rows = vec![];
     for line in effective {
         let source = match line.source {
-            Source::Default => "default",
-            Source::File => "file",
-            Source::Variable(name) => name,
+            SettingSource::Default => "default",
+            SettingSource::File => "file",
+            SettingSource::Variable(name) => name,
         };
         // The source has no column of its own, because one long value would widen every line.
         rows.push(vec![line.key.clone(), format!("{:24}  ({source})", line.value)]);

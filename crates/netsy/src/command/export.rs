@@ -1,7 +1,7 @@
 //! `netsy export`: writes the keys of a running etcd or netsy to a bootstrap file for a new cluster.
 
 use super::node_client::NodeArgs;
-use super::node_connection::{CallError, Cause, Connected};
+use super::node_connection::{CallCause, CallError, Connected};
 use super::output::count;
 use super::range_pages::RangePages;
 use super::terminal::say;
@@ -141,15 +141,15 @@ async fn all_keys(
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
     for attempt in 1..ATTEMPTS_MAX {
         match read_keys(range).await {
-            Err(error) if Cause::of(&error) == Cause::Compacted => on_stderr(&format!(
+            Err(error) if CallCause::of(&error) == CallCause::Compacted => on_stderr(&format!(
                 "the old cluster compacted what was being read: restarting, retry {attempt} of {}",
                 ATTEMPTS_MAX - 1
             )),
             done => return done,
         }
     }
-    read_keys(range).await.map_err(|error| match Cause::of(&error) {
-        Cause::Compacted => error.context(format!(
+    read_keys(range).await.map_err(|error| match CallCause::of(&error) {
+        CallCause::Compacted => error.context(format!(
             "the old cluster compacted what was being read, {ATTEMPTS_MAX} times: pause whatever compacts it, such as \
              Kubernetes' API servers or etcd's --auto-compaction-retention, and export again"
         )),

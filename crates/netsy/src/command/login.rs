@@ -1,6 +1,6 @@
 //! The user name and password of operator commands, for clusters with etcd's Auth enabled.
 
-use super::node_connection::{Cause, Connected};
+use super::node_connection::{CallCause, Connected};
 use anyhow::{Context, bail};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -63,9 +63,9 @@ impl Login {
                 node.token = Some(response.token.try_into().context("the node returned a malformed token")?);
                 Ok(())
             }
-            Err(error) => match Cause::of(&error) {
-                Cause::AuthNotEnabled => Ok(()),
-                Cause::AuthFailed if password.is_none() => {
+            Err(error) => match CallCause::of(&error) {
+                CallCause::AuthNotEnabled => Ok(()),
+                CallCause::AuthFailed if password.is_none() => {
                     bail!("{user} has no password, and authentication is enabled: set --password or ETCDCTL_PASSWORD")
                 }
                 _ => Err(error.context(user)),

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A step that does not change is reported again after this long.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the cluster may be unreachable, or unable to copy, before a command stops waiting.
-const TROUBLE_TIME_MAX: Duration = Duration::from_secs(60);
+const FAULT_TIME_MAX: Duration = Duration::from_secs(60);
 /// `follow` returns once netsy is this close to etcd.
 const LAG_REVISIONS_MAX: i64 = 100;
 const FENCE_MAY_REMAIN: &str =
@@ -199,10 +199,7 @@ fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> a
             Err(error) => (error.to_string(), printable::line(&format!("{error:#}")).into_owned()),
         };
 
-        ensure!(
-            well_at.elapsed() < TROUBLE_TIME_MAX,
-            "{line}; the cluster may still finish: see `netsy migrate status`"
-        );
+        ensure!(well_at.elapsed() < FAULT_TIME_MAX, "{line}; the cluster may still finish: see `netsy migrate status`");
 
         if !line.is_empty() && (subject != reported || reported_at.elapsed() >= REPORT_INTERVAL) {
             logs::on_stderr(&line);

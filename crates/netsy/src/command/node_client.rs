@@ -1,7 +1,7 @@
 //! The client for operator commands, which each make a gRPC call to a running node's client port.
 
 use super::login::Login;
-use super::node_connection::{Cause, Connected, RESPONSE_TIMEOUT, RequestMessage};
+use super::node_connection::{CallCause, Connected, RESPONSE_TIMEOUT, RequestMessage};
 use super::terminal::{format_time, quoted};
 use crate::input;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -173,8 +173,8 @@ impl NodeArgs {
                 Err(anyhow!("no response within {RESPONSE_TIMEOUT:?}: the requested change may still be applied"))
             })
         };
-        let response = response.map_err(|error| match Cause::of(&error) {
-            Cause::TimedOut if BUCKET_CHANGES.contains(&method) => anyhow!(
+        let response = response.map_err(|error| match CallCause::of(&error) {
+            CallCause::TimedOut if BUCKET_CHANGES.contains(&method) => anyhow!(
                 "{error:#}. The outcome is unknown. A change needs a Primary and the bucket: check both with \
                  `netsy status`"
             ),

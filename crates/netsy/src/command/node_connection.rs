@@ -40,7 +40,7 @@ pub struct Connected {
 
 /// The causes of a failed call that commands act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum CallCause {
     /// The revision is already compacted.
     Compacted,
     /// The request exceeded the node's size limit, in the service or already in the transport.
@@ -57,7 +57,7 @@ pub enum Cause {
     Other,
 }
 
-impl Cause {
+impl CallCause {
     /// The cause of an error that wraps a [`CallError`]. `Other` for any other error.
     pub fn of(error: &anyhow::Error) -> Self {
         error.downcast_ref::<CallError>().map_or(Self::Other, |error| error.cause)
@@ -86,12 +86,12 @@ impl Cause {
 #[derive(Debug)]
 pub struct CallError {
     status: Status,
-    cause: Cause,
+    cause: CallCause,
 }
 
 impl CallError {
     pub fn new(status: Status) -> Self {
-        Self { cause: Cause::of_status(&status), status }
+        Self { cause: CallCause::of_status(&status), status }
     }
 
     /// Whether `error` wraps the response of a server that does not know the method.
@@ -102,7 +102,7 @@ impl CallError {
     /// Whether the node rejected this request for its content, so that others may succeed.
     pub fn is_about_request(&self) -> bool {
         let codes = [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied, Code::OutOfRange];
-        codes.contains(&self.status.code()) || self.cause == Cause::RequestTooLarge
+        codes.contains(&self.status.code()) || self.cause == CallCause::RequestTooLarge
     }
 }
 
@@ -260,15 +260,15 @@ mod tests {
     #[test]
     fn errors_that_share_a_code_have_different_causes() {
         for (code, text, cause) in [
-            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", Cause::Compacted),
-            (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", Cause::Other),
-            (Code::OutOfRange, "Error, decoded message length too large", Cause::ResponseTooLarge),
-            (Code::ResourceExhausted, "grpc: received message larger than max (9 vs. 8)", Cause::RequestTooLarge),
-            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", Cause::NoSpace),
-            (Code::FailedPrecondition, "etcdserver: authentication is not enabled", Cause::AuthNotEnabled),
+            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", CallCause::Compacted),
+            (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", CallCause::Other),
+            (Code::OutOfRange, "Error, decoded message length too large", CallCause::ResponseTooLarge),
+            (Code::ResourceExhausted, "grpc: received message larger than max (9 vs. 8)", CallCause::RequestTooLarge),
+            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", CallCause::NoSpace),
+            (Code::FailedPrecondition, "etcdserver: authentication is not enabled", CallCause::AuthNotEnabled),
         ] {
             let error = anyhow::Error::new(CallError::new(Status::new(code, text))).context("node at a");
-            assert_eq!(Cause::of(&error), cause, "{text}");
+            assert_eq!(CallCause::of(&error), cause, "{text}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads a key range from a running cluster, in pages that fit a response.
 
-use super::node_connection::Cause;
+use super::node_connection::CallCause;
 use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// Pages shrink while their keys and values are too large.
@@ -33,7 +33,9 @@ impl RangePages {
         let Some(mut request) = self.next.take() else { return Ok(None) };
         let page = loop {
             match send(request.clone()).await {
-                Err(error) if request.limit > 1 && Cause::of(&error) == Cause::ResponseTooLarge => request.limit /= 2,
+                Err(error) if request.limit > 1 && CallCause::of(&error) == CallCause::ResponseTooLarge => {
+                    request.limit /= 2
+                }
                 page => break page?,
             }
         };

@@ -5,7 +5,7 @@ use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
 use netsy::launch::{self, Host, Launch, Mode, Outcome, StartStatus};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_node::{Node, StartError, failpoint, open_files};
 use netsy_objects::Buckets;
 use netsy_server::Server;
@@ -56,7 +56,7 @@ pub fn peer_urls(what: &str, list: &str, scheme: &str) -> anyhow::Result<Vec<Str
 }
 
 /// Reads a cluster identity as netsy prints it.
-pub fn cluster_uid(text: &str) -> anyhow::Result<ClusterUid> {
+pub fn cluster_uid(text: &str) -> anyhow::Result<ClusterIdentity> {
     text.trim()
         .parse()
         .map_err(|_| anyhow!("{text:?} is not a cluster identity: copy the 32 hexadecimal digits from the error"))
@@ -170,7 +170,7 @@ struct Process<'a> {
 
 #[async_trait]
 impl Host for Process<'_> {
-    async fn open_storage(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)> {
+    async fn open_bucket(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)> {
         let storage = &launch.cluster.storage;
         if uses_crashfs()? {
             #[cfg(feature = "crashfs")]

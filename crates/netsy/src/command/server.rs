@@ -11,7 +11,7 @@ use crate::{config, input};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use netsy::launch::{Launch, Listen};
-use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_node::{NextStart, SettingsReader};
 use netsy_objects::BucketConfig;
@@ -71,7 +71,7 @@ pub struct ServerArgs {
     feature_level_max: u32,
     /// Resume the cluster with this identity from its bucket, although its nodes trusted another CA.
     #[arg(long, env = "NETSY_RESUME_CLUSTER", value_name = "IDENTITY", value_parser = run_node::cluster_uid)]
-    resume_cluster: Option<ClusterUid>,
+    resume_cluster: Option<ClusterIdentity>,
     /// Validate the cluster file, flags, variables, certificates and wrapping keys, then exit without starting the node.
     #[arg(long)]
     check: bool,

@@ -2,7 +2,7 @@
 
 use super::member_names::MemberNames;
 use super::node_client::NodeArgs;
-use super::status_text::{findings, format_status, restorable};
+use super::status_text::{format_status, problems_and_tolerance, restorable};
 use super::terminal::say;
 use super::usage;
 use anyhow::{Context, bail};
@@ -101,7 +101,7 @@ async fn check(args: &StatusArgs) -> anyhow::Result<()> {
     if args.json {
         say(&format!("{json:#}\n"))?;
     } else {
-        say(&findings(&with_member_names(&status)))?;
+        say(&problems_and_tolerance(&with_member_names(&status)))?;
     }
 
     status.check(age_max)?;
@@ -113,7 +113,7 @@ async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
     if args.json {
         say(&format!("{json:#}\n"))?;
     } else {
-        say(&findings(&status))?;
+        say(&problems_and_tolerance(&status))?;
     }
 
     let id = MemberNames::of(&status).id(name);

@@ -39,7 +39,7 @@ pub(super) fn format_status(before: &ClusterStatus, now: &ClusterStatus) -> Stri
 }
 
 /// What `--check` and `--can-stop` print before their verdict.
-pub(super) fn findings(status: &ClusterStatus) -> String {
+pub(super) fn problems_and_tolerance(status: &ClusterStatus) -> String {
     [problems(status), warnings(status), tolerance(&status.cluster)].concat()
 }
 

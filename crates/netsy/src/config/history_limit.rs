@@ -1,7 +1,7 @@
 //! `limits.history_bytes_max`, whose default depends on where the store is.
 
 use super::ClusterConfig;
-use super::reader::{Reader, Source};
+use super::reader::{Reader, SettingSource};
 use netsy_objects::Provider;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -17,7 +17,7 @@ impl HistoryLimit {
         if !r.has(KEY) {
             let default =
                 if provider == Provider::File { "limits.db_bytes_max on the node's disk, else 0" } else { "\"0\"" };
-            r.note(KEY, default.to_owned(), Source::Default);
+            r.note(KEY, default.to_owned(), SettingSource::Default);
             return Self(None);
         }
         let bytes = r.bytes(KEY, 0);

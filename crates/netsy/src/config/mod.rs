@@ -17,7 +17,7 @@ pub mod values;
 
 pub use history_limit::HistoryLimit;
 pub use quotas::PrefixLimits;
-pub use reader::{Effective, Source};
+pub use reader::{Effective, SettingSource};
 pub use storage::cloud_provider;
 
 use netsy_bucket::control::durability::StatedDurability;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Where an effective value came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum SettingSource {
     Default,
     File,
     Variable(&'static str),
@@ -21,7 +21,7 @@ pub enum Source {
 pub struct Effective {
     pub key: String,
     pub value: String,
-    pub source: Source,
+    pub source: SettingSource,
 }
 
 /// A cluster file being read.
@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
         key.split('.').try_fold(self.root, |at, part| at.get(part)).filter(|v| !v.is_null())
     }
 
-    pub fn note(&mut self, key: &str, value: String, source: Source) {
+    pub fn note(&mut self, key: &str, value: String, source: SettingSource) {
         self.effective.push(Effective { key: key.to_string(), value, source });
     }
 
@@ -65,9 +65,9 @@ impl<'a> Reader<'a> {
         show: impl FnOnce(&T) -> String,
     ) -> T {
         let (value, source) = match self.find(key) {
-            None => (default, Source::Default),
+            None => (default, SettingSource::Default),
             Some(found) => match parse(found) {
-                Ok(value) => (value, Source::File),
+                Ok(value) => (value, SettingSource::File),
                 Err(problem) => {
                     self.problem(key, problem);
                     return default;
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
         self.ignore_if_empty(key);
         let text = text_of(self.find(key)?).map_err(|problem| self.problem(key, problem)).ok()?;
         let text = parse(&text).map_err(|problem| self.problem(key, problem)).ok()?;
-        self.note(key, format!("{text:?}"), Source::File);
+        self.note(key, format!("{text:?}"), SettingSource::File);
         Some(text)
     }
 
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
         let found = self.find(key)?;
         match found.as_str().map_or_else(|| boolean(&found.to_string()), boolean) {
             Some(b) => {
-                self.note(key, b.to_string(), Source::File);
+                self.note(key, b.to_string(), SettingSource::File);
                 Some(b)
             }
             None => {

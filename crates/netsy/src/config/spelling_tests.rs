@@ -19,7 +19,7 @@ fn every_key_applies_when_dotted_quoted_and_padded() {
     for default in with("cluster_id", "c").unwrap().effective {
         let loaded = with(&default.key, format!(" {}\r", default.value.trim_matches('"'))).unwrap();
         let line = effective(&loaded, &default.key);
-        assert_eq!((&line.value, line.source), (&default.value, Source::File), "{}", default.key);
+        assert_eq!((&line.value, line.source), (&default.value, SettingSource::File), "{}", default.key);
     }
 }
 

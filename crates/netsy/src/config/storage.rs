@@ -1,6 +1,6 @@
 //! Reads and validates the `storage` section, without contacting the store.
 
-use super::reader::{Reader, Source};
+use super::reader::{Reader, SettingSource};
 use crate::input;
 use netsy_objects::{BucketConfig, Encryption, Provider};
 use std::time::Duration;
@@ -85,7 +85,7 @@ pub fn read(r: &mut Reader<'_>) -> BucketConfig {
     storage.path_style = r.optional_bool("storage.path_style");
     if provider == Provider::S3 && storage.path_style.is_none() && input::is_enabled("AWS_S3_USE_PATH_STYLE") {
         storage.path_style = Some(true);
-        r.note("storage.path_style", true.to_string(), Source::Variable("AWS_S3_USE_PATH_STYLE"));
+        r.note("storage.path_style", true.to_string(), SettingSource::Variable("AWS_S3_USE_PATH_STYLE"));
     }
     storage.allow_http = r.optional_bool("storage.allow_http").unwrap_or(false);
 

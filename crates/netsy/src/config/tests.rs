@@ -32,7 +32,7 @@ fn documented() -> BTreeMap<String, String> {
 fn defaults_are_those_of_the_documentation() {
     let loaded = parse(MINIMAL).expect("valid");
     let documented = documented();
-    let defaults = loaded.effective.iter().filter(|shown| shown.source == Source::Default);
+    let defaults = loaded.effective.iter().filter(|shown| shown.source == SettingSource::Default);
     let other: Vec<_> = defaults.filter(|shown| documented.get(&shown.key) != Some(&shown.value)).collect();
     assert!(other.is_empty(), "docs/reference/configuration.md lacks these, or says something else: {other:?}");
     let c = &loaded.config;
@@ -43,9 +43,9 @@ fn defaults_are_those_of_the_documentation() {
     assert_eq!(c.request_bytes_max, 1_572_864);
     assert_eq!(c.storage.provider, Provider::S3);
     let shown = loaded.effective.iter().find(|e| e.key == "limits.request_bytes_max").expect("shown");
-    assert_eq!((shown.value.as_str(), shown.source), ("\"1.5 MiB\"", Source::Default));
+    assert_eq!((shown.value.as_str(), shown.source), ("\"1.5 MiB\"", SettingSource::Default));
     let id = loaded.effective.iter().find(|e| e.key == "cluster_id").expect("shown");
-    assert_eq!(id.source, Source::File);
+    assert_eq!(id.source, SettingSource::File);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::{Embedded, Error, host};
 use crate::config::{self, Loaded};
 use crate::input;
 use crate::launch::{Launch, Listen};
-use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_net::tls::{TlsFiles, TlsStore};
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ pub struct Builder {
     loaded: Loaded,
     listen: Listen,
     data_dir: PathBuf,
-    resume_cluster: Option<ClusterUid>,
+    resume_cluster: Option<ClusterIdentity>,
     feature_level_max: FeatureLevel,
 }
 
@@ -63,7 +63,7 @@ impl Builder {
     /// Lets a node with an empty data directory resume the cluster with this identity, although its nodes trusted another CA.
     /// The error of such a start names the identity.
     pub fn resume_cluster(self, identity: &str) -> Result<Self, Error> {
-        let uid = identity.parse::<ClusterUid>().map_err(|error| Error::Config(error.to_string()))?;
+        let uid = identity.parse::<ClusterIdentity>().map_err(|error| Error::Config(error.to_string()))?;
         Ok(Self { resume_cluster: Some(uid), ..self })
     }
 

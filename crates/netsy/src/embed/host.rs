@@ -27,7 +27,7 @@ struct Program {
 
 #[async_trait]
 impl Host for Program {
-    async fn open_storage(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)> {
+    async fn open_bucket(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)> {
         // The binary restricts its umask instead, but that belongs to the program.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&launch.data_dir);
         created.map_err(|error| anyhow!("cannot create the data directory {}: {error}", launch.data_dir.display()))?;

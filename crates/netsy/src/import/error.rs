@@ -22,7 +22,7 @@ pub type HostError = Box<dyn std::error::Error + Send + Sync>;
 /// Each names what failed and the remedy. `store` is the bucket's URL.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// Includes every failure of the store. The import may be retried if [`StartError::storage_is_out`].
+    /// Includes every failure of the store. The import may be retried if [`StartError::bucket_is_out`].
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
@@ -80,7 +80,7 @@ pub enum ImportError {
          every member, like s3://BUCKET/PREFIX",
         data_dir.display()
     )]
-    StoreNotShared { data_dir: PathBuf, members: usize },
+    BucketNotShared { data_dir: PathBuf, members: usize },
     #[error("{store} holds a backup: set NETSY_STORAGE_URL to an empty prefix")]
     HoldsBackup { store: String },
     #[error(
@@ -156,7 +156,7 @@ mod tests {
             netsy_backup::Error::Write(outage().into()).into(),
         ];
         for error in errors {
-            assert!(matches!(&error, ImportError::Start(start) if start.storage_is_out()), "{error:?}");
+            assert!(matches!(&error, ImportError::Start(start) if start.bucket_is_out()), "{error:?}");
         }
     }
 }

@@ -46,7 +46,7 @@ pub struct Import<'a> {
     pub wal_dir: Option<&'a Path>,
     pub buckets: &'a Buckets,
     /// Whether other members can reach the buckets.
-    pub is_store_shared: bool,
+    pub is_bucket_shared: bool,
     pub keys: &'a KeySettings,
     pub cluster_id: &'a str,
     pub quorum: i32,
@@ -164,8 +164,8 @@ impl Import<'_> {
 
         let founders = Founders { members: directory.voters.clone(), own: own.member_id };
         let peer_urls = self.host.peer_urls(&founders).map_err(ImportError::Host)?;
-        if !self.is_store_shared && founders.members.len() != 1 {
-            return Err(ImportError::StoreNotShared { data_dir: data_dir.into(), members: founders.members.len() });
+        if !self.is_bucket_shared && founders.members.len() != 1 {
+            return Err(ImportError::BucketNotShared { data_dir: data_dir.into(), members: founders.members.len() });
         }
         self.host.check_etcd_stopped(&founders).await.map_err(ImportError::Host)?;
         probe::probe_conditions(&*self.buckets.data).await.map_err(StartError::from)?;

@@ -13,7 +13,7 @@ pub use supervise::{Outcome, run};
 
 use crate::config::ClusterConfig;
 use async_trait::async_trait;
-use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_net::tls::CertificateFiles;
 use netsy_node::{Node, NodeSettings, PeerEndpoint, SettingsReader, StartFiles};
@@ -31,7 +31,7 @@ pub struct Launch {
     pub data_dir: PathBuf,
     pub endpoints: Endpoints,
     pub feature_level_max: FeatureLevel,
-    pub resume_cluster: Option<ClusterUid>,
+    pub resume_cluster: Option<ClusterIdentity>,
     /// `NETSY_PEERS`.
     pub peers: Vec<String>,
     pub options: Options,
@@ -94,7 +94,7 @@ pub struct Prepared {
 #[async_trait]
 pub trait Host: Sync {
     /// Opens the bucket. Also returns the SQLite VFS for the local database, if it is not the default.
-    async fn open_storage(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)>;
+    async fn open_bucket(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)>;
 
     /// Runs while the node is prepared and opened. Must not return.
     async fn while_opening(&self, _status: &StartStatus) {

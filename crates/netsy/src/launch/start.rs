@@ -43,17 +43,17 @@ impl StartStatus {
 pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> anyhow::Result<(Node, Sockets)> {
     // Bind before the node joins the cluster, so that a port conflict fails without side effects.
     let sockets = Sockets::listen(&launch.endpoints)?;
-    let (buckets, sqlite_vfs) = host.open_storage(launch).await?;
+    let (buckets, sqlite_vfs) = host.open_bucket(launch).await?;
 
     let (probes, probed) = watch::channel(OPENING.to_owned());
     let status = StartStatus { probes, obstacle: watch::Sender::new(None) };
     let opening = async {
         let Prepared { mut settings, peers } =
-            wait_for_storage(&status, || mode.prepare(launch, &buckets, &status)).await?;
+            wait_for_bucket(&status, || mode.prepare(launch, &buckets, &status)).await?;
         settings.config.sqlite_vfs = sqlite_vfs;
         settings.peer_tls.get_or_insert_with(|| peers.as_ref().and_then(|peers| peers.tls.clone()));
         let open = || Opened::with_settings(&settings, buckets.clone()).err_into::<anyhow::Error>().boxed();
-        let opened = wait_for_storage(&status, open).await?;
+        let opened = wait_for_bucket(&status, open).await?;
         anyhow::Ok((opened, peers))
     };
     let mut opening = std::pin::pin!(async {
@@ -95,18 +95,18 @@ fn record_bucket(data_dir: &Path, url: &str) {
 }
 
 /// Retries while object storage is unreachable, and reports to probes why the node is not ready.
-async fn wait_for_storage<'a, T>(
+async fn wait_for_bucket<'a, T>(
     status: &StartStatus,
     attempt: impl Fn() -> BoxFuture<'a, anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let is_outage = |error: &anyhow::Error| {
-        let is_outage = error.downcast_ref().is_some_and(StartError::storage_is_out);
+        let is_outage = error.downcast_ref().is_some_and(StartError::bucket_is_out);
         if is_outage {
             status.waiting(format!("object storage is not responding: {error}"));
         }
         is_outage
     };
-    let done = netsy_node::wait_for_storage(attempt, is_outage).await?;
+    let done = netsy_node::wait_for_bucket(attempt, is_outage).await?;
     status.working();
     Ok(done)
 }

@@ -200,7 +200,7 @@ impl Node {
     }
 
     /// The results of bucket checks, and reports of lost commits. Does no I/O.
-    pub fn archive_status(&self) -> BucketStatus {
+    pub fn bucket_status(&self) -> BucketStatus {
         self.0.bucket_checker.status()
     }
 }

@@ -3,7 +3,7 @@
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
 use crate::host::clock::unix_millis;
-use crate::telemetry::conditions::Finding;
+use crate::telemetry::conditions::Occurrence;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
@@ -18,8 +18,8 @@ pub(crate) fn serve() -> ForwardReply {
 }
 
 /// Warns of each connected peer whose clock is too far ahead of this node's, or behind it.
-pub(crate) async fn check(peers: &PeerLinks) -> Vec<Finding> {
-    let mut findings = Vec::new();
+pub(crate) async fn check(peers: &PeerLinks) -> Vec<Occurrence> {
+    let mut occurrences = Vec::new();
     for remote in peers.connected() {
         let Some(ahead_ms) = measure(peers, &remote.node_id).await else { continue };
         if ahead_ms.unsigned_abs() > SKEW_MS_MAX {
@@ -29,16 +29,16 @@ pub(crate) async fn check(peers: &PeerLinks) -> Vec<Finding> {
                 ahead_ms,
                 "a peer's clock differs from this node's by more than a second; synchronize the clocks"
             );
-            findings.push(finding(&remote.node_id, ahead_ms));
+            occurrences.push(occurrence(&remote.node_id, ahead_ms));
         }
     }
-    findings
+    occurrences
 }
 
-fn finding(peer: &NodeId, ahead_ms: i64) -> Finding {
+fn occurrence(peer: &NodeId, ahead_ms: i64) -> Occurrence {
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let message = format!("the clock of {peer} is {} ms {direction} this node's", ahead_ms.unsigned_abs());
-    Finding::new(peer.as_str(), message)
+    Occurrence::new(peer.as_str(), message)
 }
 
 /// By how many milliseconds the peer's clock is ahead. `None` if the peer is unreachable.

@@ -12,7 +12,7 @@ use crate::cluster::{Registry, encryption, resumption};
 use crate::error::StartError;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
-use crate::telemetry::{BucketHealth, settle};
+use crate::telemetry::{BucketHealth, record_outcome};
 use futures::TryFutureExt;
 use netsy_api::ids::{ChunkSeq, Incarnation, NodeId, Nonce};
 use netsy_bucket::control::manifest as stored;
@@ -108,12 +108,12 @@ impl ControlCalls {
             return Response::Other(BucketResult::Lost);
         }
 
-        // The outage detector tracks the request until `settle` reports its outcome.
+        // The outage detector tracks the request until `record_outcome` reports its outcome.
         let mut waiting = self.health.control.call();
         let result = match request {
             BucketCall::ReadManifest => match self.read_manifest(driver).await {
                 Ok(Some(state)) => {
-                    settle(&mut waiting, None);
+                    record_outcome(&mut waiting, None);
                     return Response::Manifest(state);
                 }
                 Ok(None) => Ok(BucketResult::Manifest(None)),
@@ -134,7 +134,7 @@ impl ControlCalls {
             }
         };
 
-        settle(&mut waiting, result.as_ref().err());
+        record_outcome(&mut waiting, result.as_ref().err());
         Response::Other(result.unwrap_or_else(crate::cluster::convert::failed_call))
     }
 

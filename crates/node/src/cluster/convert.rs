@@ -12,7 +12,7 @@ use netsy_protocol::quorum::Voter;
 /// Converts an error to the engine's result type. A storage outage or a failure to draw a random nonce is transient, so it
 /// becomes an unknown outcome, which the engine retries.
 pub(crate) fn failed_call(error: StartError) -> BucketResult {
-    let retryable = error.storage_is_out() || matches!(error, StartError::Random(_));
+    let retryable = error.bucket_is_out() || matches!(error, StartError::Random(_));
     if retryable {
         tracing::debug!(%error, "an object storage request got no response");
         BucketResult::Unknown

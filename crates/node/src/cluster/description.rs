@@ -8,7 +8,7 @@ use crate::cluster::registrations::keeps_name;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, NodeId, Session, Term};
+use netsy_api::ids::{ClusterIdentity, Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_net::tls::PeerTls;
 use netsy_peer::DialError;
@@ -23,7 +23,7 @@ const DEPARTED_NODES_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Description {
-    pub(crate) cluster_uid: Option<ClusterUid>,
+    pub(crate) cluster_uid: Option<ClusterIdentity>,
     pub(crate) node_id: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) session: Session,

@@ -81,14 +81,14 @@ pub(super) fn with_key(key: &str, error: ManifestError) -> ManifestError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_api::ids::ClusterUid;
-    use netsy_bucket::control::identity::ClusterIdentity;
+    use netsy_api::ids::ClusterIdentity;
+    use netsy_bucket::control::identity::IdentityObject;
 
     #[tokio::test]
     async fn only_bytes_that_no_release_has_written_are_corrupt() {
         let directory = tempfile::tempdir().expect("a directory");
         let bucket = crate::test_nodes::buckets(directory.path()).await.control;
-        let intact = String::from_utf8(ClusterIdentity::new(ClusterUid(1)).to_json().expect("JSON")).expect("text");
+        let intact = String::from_utf8(IdentityObject::new(ClusterIdentity(1)).to_json().expect("JSON")).expect("text");
         let cases = [
             (intact.as_str(), "intact"),
             (&intact[..intact.len() / 2], "corrupt"),
@@ -102,7 +102,7 @@ mod tests {
         for (number, (text, expected)) in cases.into_iter().enumerate() {
             let key = format!("{number}.json");
             bucket.create(&key, text.to_owned().into()).await.expect("created");
-            let outcome = match Fetched::<ClusterIdentity>::read(&*bucket, &key).await {
+            let outcome = match Fetched::<IdentityObject>::read(&*bucket, &key).await {
                 Ok(Fetched::Missing) => "missing",
                 Ok(Fetched::Corrupt { .. }) => "corrupt",
                 Ok(Fetched::Intact(..)) => "intact",

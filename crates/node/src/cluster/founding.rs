@@ -7,7 +7,7 @@ use crate::cluster::authority::Authority;
 use crate::cluster::description::{Description, describe_all, survey};
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::{Registry, wait_until};
-use netsy_api::ids::{ClusterUid, NodeId, Term};
+use netsy_api::ids::{ClusterIdentity, NodeId, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::member::UNSTARTED;
 use netsy_peer::Remote;
@@ -30,7 +30,7 @@ pub(crate) enum WrongBucket {
          and prefix on every member, and move this node's data directory away",
         self::identity(*identity)
     )]
-    ListedElsewhere { own: String, member: NodeId, bucket: String, identity: Option<ClusterUid> },
+    ListedElsewhere { own: String, member: NodeId, bucket: String, identity: Option<ClusterIdentity> },
     #[error(
         "this node uses {own}, but most of its cluster runs on another copy of that bucket ({elsewhere}): set the same bucket \
          and prefix on every member. For a separate cluster, make the copy with `netsy restore`"
@@ -216,7 +216,7 @@ fn fail_if_listed_by_other_cluster(
     let lists_this_node = this_node.is_some_and(|node| share_a_url(&node.peer_urls, &other.member_urls));
     if other.formed && lists_this_node {
         return Err(WrongBucket::ListedElsewhere {
-            own: own_store(registry),
+            own: own_bucket(registry),
             member: other.node_id.clone(),
             bucket: other.store.clone(),
             identity: other.cluster_uid,
@@ -284,7 +284,7 @@ pub(crate) async fn watch(
         let has_formed_elsewhere = foreign.iter().any(|other| other.formed);
         let is_majority_elsewhere = foreign.len() * 2 > listed;
         if !is_formed() && (has_formed_elsewhere || is_majority_elsewhere) {
-            return Err(WrongBucket::MembersElsewhere { own: own_store(&registry), elsewhere });
+            return Err(WrongBucket::MembersElsewhere { own: own_bucket(&registry), elsewhere });
         }
 
         // The warning is repeated only when its content changes.
@@ -320,7 +320,7 @@ pub(crate) fn yield_to_claim(
     registry: &Registry,
     has_entries: bool,
     by: &Remote,
-    theirs: ClusterUid,
+    theirs: ClusterIdentity,
 ) -> Option<String> {
     // The data may be in this node's log, or only in the object log.
     let has_data = has_entries || registry.store.reach().is_some_and(|reach| reach.last_index.0 > 0);
@@ -337,7 +337,7 @@ pub(crate) fn yield_to_claim(
     Some(format!(
         "this node uses {}, which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
          the bucket and prefix that {} uses, or remove {} from that cluster first. {AFTER_LOSS}",
-        own_store(registry),
+        own_bucket(registry),
         by.node_id,
         by.addr.ip(),
         identity(Some(theirs)),
@@ -351,10 +351,10 @@ fn names_of<'a>(nodes: impl Iterator<Item = &'a Registration>) -> String {
     names.join(", ")
 }
 
-fn own_store(registry: &Registry) -> String {
+fn own_bucket(registry: &Registry) -> String {
     format!("{} ({})", registry.store.describe(), identity(registry.store.cluster_uid()))
 }
 
-fn identity(uid: Option<ClusterUid>) -> String {
+fn identity(uid: Option<ClusterIdentity>) -> String {
     uid.map_or_else(|| "no identity".to_owned(), |uid| format!("identity {uid}"))
 }

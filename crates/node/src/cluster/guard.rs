@@ -8,7 +8,7 @@ use super::fetched::Fetched;
 use super::founding::has_formed;
 use crate::telemetry::outage::Restriction;
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ClusterUid, Nonce, Term};
+use netsy_api::ids::{ClusterIdentity, Nonce, Term};
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_objects::gated::Gate;
 use netsy_objects::{Bucket, layout};
@@ -25,7 +25,7 @@ pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
 /// What a node knows the bucket to have held.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KnownBucket {
-    pub(crate) uid: Option<ClusterUid>,
+    pub(crate) uid: Option<ClusterIdentity>,
     pub(crate) restore_id: Option<Nonce>,
     /// The [`position`] of the newest manifest that the node read.
     pub(crate) manifest: (Term, u64),
@@ -43,7 +43,7 @@ pub(crate) enum Mismatch {
     /// The bucket has an earlier manifest.
     RolledBack,
     /// The bucket holds another cluster, which has this identity.
-    Unrelated(ClusterUid),
+    Unrelated(ClusterIdentity),
     /// An operator has restored a cluster into the bucket.
     Replaced,
     /// The cluster has left this bucket for the one at `url` (R31). `is_marked` if the bucket itself says so.
@@ -84,7 +84,7 @@ impl KnownBucket {
         let Some(stored) = stored else { return Some(Mismatch::Emptied) };
         // Identities are compared only if both sides have them.
         let other_identity = match (stored.cluster_uid(), self.uid) {
-            (Some(stored_uid), Some(own_uid)) if stored_uid != own_uid => Some(stored_uid),
+            (Some(stored_identity), Some(own_identity)) if stored_identity != own_identity => Some(stored_identity),
             _ => None,
         };
 
@@ -194,7 +194,7 @@ struct State {
     /// That of this node's newest record (R31).
     destination: Option<Destination>,
     /// The cluster that the record is from.
-    cluster_uid: Option<ClusterUid>,
+    cluster_uid: Option<ClusterIdentity>,
 }
 
 impl BucketGuard {
@@ -237,7 +237,7 @@ impl BucketGuard {
     }
 
     /// Records the `destination` in the newest record of the cluster with identity `uid`. Returns whether it is new.
-    pub(crate) fn set_destination(&self, uid: Option<ClusterUid>, destination: Option<Destination>) -> bool {
+    pub(crate) fn set_destination(&self, uid: Option<ClusterIdentity>, destination: Option<Destination>) -> bool {
         let mut state = self.state.lock();
         state.cluster_uid = uid;
         let is_new = state.destination != destination;
@@ -328,8 +328,8 @@ mod tests {
             assert_eq!(known.compare(Some(&at(term, version))), expected, "term {term}, version {version}");
         }
         let mut other = at(9, 20);
-        other.set_cluster_uid(ClusterUid(1));
-        assert_eq!(known.compare(Some(&other)), Some(Mismatch::Unrelated(ClusterUid(1))));
+        other.set_cluster_uid(ClusterIdentity(1));
+        assert_eq!(known.compare(Some(&other)), Some(Mismatch::Unrelated(ClusterIdentity(1))));
         other.set_restored();
         assert_eq!(known.compare(Some(&other)), Some(Mismatch::Replaced));
         let unstarted = ClusterManifest { members: Default::default(), extra: Default::default(), ..at(1, 1) };

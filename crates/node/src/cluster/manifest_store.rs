@@ -7,14 +7,14 @@ use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use netsy_api::ids::{ClusterUid, NodeId, Session};
+use netsy_api::ids::{ClusterIdentity, NodeId, Session};
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_bucket::control::identity::ClusterIdentity;
+use netsy_bucket::control::identity::IdentityObject;
 use netsy_bucket::control::manifest::{
     ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, SCHEMA_VERSION, VoterId,
 };
-use netsy_bucket::control::process::store_location;
+use netsy_bucket::control::process::bucket_location;
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::encryption::{KeySettings, Keyring};
 use netsy_objects::bucket::Tagged;
@@ -71,7 +71,7 @@ pub(crate) struct ManifestStore {
     /// The nodes whose registrations could not be decoded at the last read.
     unreadable: Mutex<BTreeSet<NodeId>>,
     /// Once set, every manifest written carries this identity, and a manifest with another identity is an error.
-    cluster_uid: OnceLock<ClusterUid>,
+    cluster_uid: OnceLock<ClusterIdentity>,
     /// The furthest reach in any manifest, lock or registration read.
     reach: Mutex<Option<LogReach>>,
     /// The keyring's current key follows the newest manifest.
@@ -197,31 +197,31 @@ impl ManifestStore {
 
     /// Like [`Self::describe`], with the endpoint. Two services can have buckets of the same name.
     pub(crate) fn location(&self) -> String {
-        store_location(self.describe(), &self.bucket.endpoint())
+        bucket_location(self.describe(), &self.bucket.endpoint())
     }
 
     /// The identity that this node's database is bound to.
-    pub(crate) fn cluster_uid(&self) -> Option<ClusterUid> {
+    pub(crate) fn cluster_uid(&self) -> Option<ClusterIdentity> {
         self.cluster_uid.get().copied()
     }
 
-    pub(crate) fn bind(&self, uid: ClusterUid) {
+    pub(crate) fn bind(&self, uid: ClusterIdentity) {
         self.cluster_uid.get_or_init(|| uid);
     }
 
     /// The identity of the cluster in the bucket, according to the last manifest read or else `identity.json`.
-    pub(crate) async fn read_identity(&self) -> Result<Option<ClusterUid>, ManifestStoreError> {
+    pub(crate) async fn read_identity(&self) -> Result<Option<ClusterIdentity>, ManifestStoreError> {
         if let Some(uid) = self.newest().and_then(|manifest| manifest.cluster_uid()) {
             return Ok(Some(uid));
         }
-        let stored = self.get::<ClusterIdentity>(layout::IDENTITY).await?;
+        let stored = self.get::<IdentityObject>(layout::IDENTITY).await?;
         Ok(stored.map(|(identity, _)| identity.cluster_uid))
     }
 
     /// Creates `identity.json`, unless another node has.
-    pub(crate) async fn propose_identity(&self, uid: ClusterUid) -> Result<Swapped, ManifestStoreError> {
-        let is_mine = |stored: &ClusterIdentity| stored.cluster_uid == uid;
-        self.put(layout::IDENTITY, None, &ClusterIdentity::new(uid), is_mine).await
+    pub(crate) async fn propose_identity(&self, uid: ClusterIdentity) -> Result<Swapped, ManifestStoreError> {
+        let is_mine = |stored: &IdentityObject| stored.cluster_uid == uid;
+        self.put(layout::IDENTITY, None, &IdentityObject::new(uid), is_mine).await
     }
 
     /// How far the object log is known to have reached.
@@ -355,12 +355,12 @@ impl ManifestStore {
     /// Learns from a manifest that was read. Fails if it is another cluster's.
     pub(crate) fn accept(&self, fetched: &Fetched<ClusterManifest>) -> Result<(), ManifestStoreError> {
         let Some(manifest) = fetched.intact() else { return Ok(()) };
-        if let Some(stored_uid) = manifest.cluster_uid()
-            && let Some(own_uid) = self.cluster_uid()
-            && stored_uid != own_uid
+        if let Some(stored_identity) = manifest.cluster_uid()
+            && let Some(own_identity) = self.cluster_uid()
+            && stored_identity != own_identity
         {
             let why = format!(
-                "it belongs to the cluster with identity {stored_uid}, and this node to the one with identity {own_uid}: \
+                "it belongs to the cluster with identity {stored_identity}, and this node to the one with identity {own_identity}: \
                  put this cluster's objects back, or see \"When the bucket is gone\" in docs/disasters.md"
             );
             return Err(with_key(layout::CLUSTER, ManifestError::Invalid(why)).into());
@@ -429,7 +429,8 @@ impl ManifestStore {
         // After a conflict or an unknown outcome, the stored manifest's nonce shows whether this write took effect.
         let is_mine = |stored: &ClusterManifest| {
             let identities = stored.cluster_uid().zip(manifest.cluster_uid());
-            let is_other_cluster = identities.is_some_and(|(stored_uid, own_uid)| stored_uid != own_uid);
+            let is_other_cluster =
+                identities.is_some_and(|(stored_identity, own_identity)| stored_identity != own_identity);
             if !is_other_cluster {
                 // An earlier attempt at this write may have carried a higher feature level, which this node must learn.
                 self.observe(stored);
@@ -592,12 +593,12 @@ impl ManifestStore {
     ) -> Result<Swapped, ManifestStoreError> {
         let bytes = Bytes::from(object.to_json()?);
         let is_mine = |stored: &[u8]| T::from_json(stored).is_ok_and(|stored| is_this_write(&stored));
-        let settled = match expected {
+        let resolved = match expected {
             None => create_resolved(&*self.bucket, key, bytes, &is_mine).await?,
             Some(_) => swap_resolved(&*self.bucket, key, expected, bytes, &is_mine).await?,
         };
 
-        Ok(match settled {
+        Ok(match resolved {
             Resolved::Mine(version) => Swapped::Won(version),
             Resolved::Theirs(_) | Resolved::Missing => Swapped::Lost,
         })

@@ -1,6 +1,6 @@
 //! Deletes released rows from the local database, once the bucket has the entries that released them.
 
-use super::release::{Cause, Released};
+use super::release::{ReleaseCause, Released};
 use super::rules;
 use crate::apply::AppliedState;
 use crate::apply::store::Generation;
@@ -82,7 +82,7 @@ impl RowDeleter {
 
             // Not 0 if a snapshot has replaced the rows.
             self.local.usage.deleted(released.footprint);
-            if let (true, Cause::Compacted { revision, began, rows, versions }) = (is_deleted, released.cause) {
+            if let (true, ReleaseCause::Compacted { revision, began, rows, versions }) = (is_deleted, released.cause) {
                 let took = began.elapsed();
                 let seconds = took.as_secs_f64();
                 tracing::info!(
@@ -146,7 +146,7 @@ impl RowDeleter {
 
         // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;
-        if matches!(released.cause, Cause::Superseded) {
+        if matches!(released.cause, ReleaseCause::Superseded) {
             self.state.store.write().deleting_superseded_rows(visible);
         }
 

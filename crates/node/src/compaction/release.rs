@@ -37,11 +37,11 @@ pub(super) struct Released {
     pub(super) rows: Vec<Position>,
     /// What the quota leaves out for them.
     pub(super) footprint: u64,
-    pub(super) cause: Cause,
+    pub(super) cause: ReleaseCause,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Cause {
+pub(super) enum ReleaseCause {
     /// A compaction, which releases more.
     Compacting,
     /// A compaction, which has released `rows` in all, `versions` of them of keys, and releases no more.
@@ -154,7 +154,7 @@ impl RowDeleter {
                 let removed = std::mem::take(&mut removed);
                 let rows = blocking(move || removed.into_deletion_order()).await.map_err(|_| Unavailable::Stopped)?;
                 for batch in rows.chunks(limit(BATCH_ROWS, 4)) {
-                    self.enqueue(queue, state, logged, batch.to_vec(), Cause::Compacting).await?;
+                    self.enqueue(queue, state, logged, batch.to_vec(), ReleaseCause::Compacting).await?;
                 }
             }
 
@@ -163,7 +163,7 @@ impl RowDeleter {
 
                 // The last step may release no rows, so an empty batch marks the end. The queue is ordered: the
                 // compaction is reported as done only after all of its rows are deleted.
-                let cause = Cause::Compacted { revision, began, rows: total, versions };
+                let cause = ReleaseCause::Compacted { revision, began, rows: total, versions };
                 self.enqueue(queue, state, logged, Vec::new(), cause).await?;
                 return Ok(true);
             }
@@ -191,7 +191,7 @@ impl RowDeleter {
             if rows.is_empty() {
                 return Ok(());
             }
-            self.enqueue(queue, state, logged, rows, Cause::Superseded).await?;
+            self.enqueue(queue, state, logged, rows, ReleaseCause::Superseded).await?;
         }
     }
 
@@ -202,7 +202,7 @@ impl RowDeleter {
         state: Generation,
         logged: LogIndex,
         mut rows: Vec<Position>,
-        cause: Cause,
+        cause: ReleaseCause,
     ) -> Result<(), NodeError> {
         // Applied entries may not be in the local database yet.
         self.local.wait_durable(logged).await?;

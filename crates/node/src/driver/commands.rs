@@ -26,7 +26,7 @@ impl Driver {
             Command::Send { to, message } => peers.send(&to, message_wire::encode(&message)),
             Command::TestBucket(term) => self.test_bucket(term),
             Command::Nodes(nodes) => peers.set_nodes(nodes, &self.context.registry),
-            Command::Store { call, what } => self.begin_call(call, what),
+            Command::Bucket { call, what } => self.begin_call(call, what),
             Command::Abandon(call) => self.cancel_call(call),
             Command::ListAhead => loader.list_ahead(self.query(|engine, _| engine.transfer_source())),
             Command::Follow { stream, primary, hello } => {

@@ -51,7 +51,7 @@ impl Integrity {
                 Ok(Verdict::ConfirmedByMajority) if self.driver.role().is_primary() => repair().await,
                 Ok(_) => {}
                 Err(reason) => {
-                    self.findings.status.lock().digests_skipped += 1;
+                    self.results.status.lock().digests_skipped += 1;
                     tracing::debug!(%reason, "state digests were not compared");
                 }
             }
@@ -102,7 +102,7 @@ impl Integrity {
 
     /// Whether a mismatch is open, or only the bucket can confirm a migrated database.
     async fn needs_every_source(&self, first: Option<u64>) -> Result<bool, LogStopped> {
-        if self.findings.status.lock().mismatch.is_some() {
+        if self.results.status.lock().mismatch.is_some() {
             return Ok(true);
         }
         Ok(first.is_none() && self.log_thread.with(|db| db.is_migration_unconfirmed()).await?)
@@ -140,7 +140,7 @@ impl Integrity {
         }
 
         let has_peers = self.peers.any_connected();
-        let mut status = self.findings.status.lock();
+        let mut status = self.results.status.lock();
         match verdict {
             Verdict::Unconfirmed => {
                 status.digests_skipped += 1;

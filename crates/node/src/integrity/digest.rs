@@ -68,7 +68,7 @@ impl Integrity {
         let connected = self.peers.connected();
         let mut nodes: Vec<_> = connected.iter().map(|remote| remote.node_id.clone()).collect();
         nodes.sort();
-        let first = self.findings.next_witness.fetch_add(1, Ordering::Relaxed).checked_rem(nodes.len());
+        let first = self.results.next_witness.fetch_add(1, Ordering::Relaxed).checked_rem(nodes.len());
         nodes.rotate_left(first.unwrap_or(0));
         nodes
     }

@@ -17,7 +17,7 @@ use crate::driver::Driver;
 use crate::host::Host;
 use crate::host::report_files::{ReportFiles, ReportNames};
 use crate::log::LocalLog;
-use crate::telemetry::conditions::{Finding, Found, Kind, messages};
+use crate::telemetry::conditions::{Found, Kind, Occurrence};
 use crate::write::LogThread;
 use netsy_api::ids::NodeId;
 use netsy_bucket::log::ObjectLog;
@@ -51,22 +51,17 @@ pub struct IntegrityStatus {
 }
 
 impl IntegrityStatus {
-    /// One sentence for each problem that needs an operator's attention.
-    pub fn trouble(&self) -> Vec<String> {
-        messages(self.problems())
-    }
-
     pub(crate) fn problems(&self) -> Found {
         let mut found = Vec::new();
         if let Some(digests) = &self.mismatch {
-            found.push((Kind::DigestMismatch, Finding::new("database", format!("state digests differ: {digests}"))));
+            found.push((Kind::DigestMismatch, Occurrence::new("database", format!("state digests differ: {digests}"))));
         }
         for name in &self.damage_reports {
             let message = format!(
                 "this node quarantined a damaged database: check its disk, read {name} in its data directory, then \
                  delete that file"
             );
-            found.push((Kind::DatabaseQuarantined, Finding::new(name, message)));
+            found.push((Kind::DatabaseQuarantined, Occurrence::new(name, message)));
         }
         found
     }
@@ -82,11 +77,11 @@ pub(crate) struct Integrity {
     pub(crate) driver: Arc<Driver>,
     pub(crate) node_id: NodeId,
     pub(crate) damage_reports: ReportNames,
-    pub(crate) findings: Findings,
+    pub(crate) results: CheckResults,
 }
 
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct CheckResults {
     status: Mutex<IntegrityStatus>,
     /// Rotates the node whose digest is requested first.
     next_witness: AtomicUsize,
@@ -96,6 +91,6 @@ impl Integrity {
     pub(crate) fn status(&self) -> IntegrityStatus {
         let rebuilds = REBUILDS.load(Ordering::Relaxed);
         let damage_reports = self.damage_reports.lock().clone();
-        IntegrityStatus { rebuilds, damage_reports, ..self.findings.status.lock().clone() }
+        IntegrityStatus { rebuilds, damage_reports, ..self.results.status.lock().clone() }
     }
 }

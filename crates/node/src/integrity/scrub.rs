@@ -27,7 +27,7 @@ impl Integrity {
         loop {
             let started = Instant::now();
             match self.scrub_pass().await {
-                Ok(()) => self.findings.status.lock().scrub_passes += 1,
+                Ok(()) => self.results.status.lock().scrub_passes += 1,
                 Err(_) if self.local.readers.damage().is_some() => return,
                 Err(error) => {
                     tracing::warn!(event = "scrub_failed", %error, "could not read the local database; retrying")
@@ -51,7 +51,7 @@ impl Integrity {
             };
             let (rows, took) = blocking(step).await??;
             let bytes: usize = rows.iter().map(|row| row.mutation.payload_bytes()).sum();
-            self.findings.status.lock().scrub_bytes += bytes as u64;
+            self.results.status.lock().scrub_bytes += bytes as u64;
             let Some(last) = rows.last().filter(|row| row.index <= end) else { return Ok(()) };
             after = last.position;
             drop(rows);

@@ -65,7 +65,7 @@ impl SnapshotCheck {
             return Err(TaskError::RowsDiffer);
         }
         integrity.compare_with_witnesses(digest.point(), digest.finish(), remote.await).await?;
-        if integrity.findings.status.lock().mismatch.is_some() {
+        if integrity.results.status.lock().mismatch.is_some() {
             return Err(TaskError::DigestDiffers);
         }
         Ok(())

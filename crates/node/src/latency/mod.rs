@@ -51,11 +51,11 @@ pub(crate) struct LatencyMonitor {
     pub(crate) registry: Arc<Registry>,
     pub(crate) peers: Arc<PeerLinks>,
     pub(crate) driver: Arc<Driver>,
-    pub(crate) findings: Mutex<Findings>,
+    pub(crate) comparison: Mutex<Comparison>,
 }
 
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct Comparison {
     own: Option<Latencies>,
     slowness: Option<Slowness>,
     hold: Hold,
@@ -73,13 +73,13 @@ struct Measurements {
 impl LatencyMonitor {
     /// Why this node is clearly slower than the other voters, if it is.
     pub(crate) fn slowness(&self) -> Option<Slowness> {
-        self.findings.lock().slowness
+        self.comparison.lock().slowness
     }
 
     /// An operator has chosen `primary`, so leadership stays there for a while. This node sends the hold to that node at once, because
     /// it may stop before the next probe.
     pub(crate) async fn hold_for_operator(&self, primary: &NodeId) {
-        self.findings.lock().hold.after_operators_transfer(Instant::now());
+        self.comparison.lock().hold.after_operators_transfer(Instant::now());
         if *primary != self.registry.me.node_id {
             self.peers.call(primary, PeerCall::Latency, self.report(), TIMEOUT).await;
         }
@@ -88,14 +88,14 @@ impl LatencyMonitor {
     /// Responds to another voter's probe, which is empty unless it announces a hold.
     pub(crate) fn serve(&self, request: Bytes) -> ForwardReply {
         let (remaining, length) = Report::decode(request).unwrap_or_default().hold();
-        self.findings.lock().hold.adopt(Instant::now(), remaining, length);
+        self.comparison.lock().hold.adopt(Instant::now(), remaining, length);
         ForwardReply::Answer(self.report())
     }
 
     fn report(&self) -> Bytes {
-        let findings = self.findings.lock();
-        let hold = (findings.hold.remaining(Instant::now()), findings.hold.length);
-        Report::new(findings.own.as_ref(), hold).encode_to_vec().into()
+        let comparison = self.comparison.lock();
+        let hold = (comparison.hold.remaining(Instant::now()), comparison.hold.length);
+        Report::new(comparison.own.as_ref(), hold).encode_to_vec().into()
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
@@ -158,15 +158,15 @@ impl LatencyMonitor {
         let Ok(response) = tokio::time::timeout(TIMEOUT, call).await else { return Some((peer, TIMEOUT, None)) };
         let report = Report::decode(response?).ok()?;
         let (remaining, length) = report.hold();
-        self.findings.lock().hold.adopt(sent, remaining, length);
+        self.comparison.lock().hold.adopt(sent, remaining, length);
         Some((peer, sent.elapsed(), report.latencies()))
     }
 
     fn publish(&self, voters: &Voters) {
         let me = &self.registry.me.node_id;
-        let mut findings = self.findings.lock();
-        findings.own = voters.get(me).cloned();
-        findings.slowness = compare::slowness(voters, me);
+        let mut comparison = self.comparison.lock();
+        comparison.own = voters.get(me).cloned();
+        comparison.slowness = compare::slowness(voters, me);
     }
 
     async fn transfer_if_due(&self, gain: Option<Gain>, better_since: &mut Option<Instant>) {
@@ -181,7 +181,7 @@ impl LatencyMonitor {
         };
 
         let has_gain_lasted = now >= *better_since.get_or_insert(now) + BETTER_FOR;
-        if !has_gain_lasted || !self.findings.lock().hold.remaining(now).is_zero() {
+        if !has_gain_lasted || !self.comparison.lock().hold.remaining(now).is_zero() {
             return;
         }
 
@@ -192,7 +192,7 @@ impl LatencyMonitor {
             return;
         }
 
-        self.findings.lock().hold.after_automatic_transfer(Instant::now());
+        self.comparison.lock().hold.after_automatic_transfer(Instant::now());
         let commit_ms = before.as_millis() as u64;
         let expected_ms = after.as_millis() as u64;
         match result {

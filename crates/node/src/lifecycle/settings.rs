@@ -2,7 +2,7 @@
 
 use crate::config::NodeConfig;
 use crate::membership::MemberFlags;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::durability::StatedDurability;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::encryption::KeySettings;
@@ -59,7 +59,7 @@ pub struct NodeSettings {
     /// Fingerprints of the CAs that the node trusts.
     pub trusted_cas: Vec<String>,
     /// The cluster that may be resumed with empty disks although it trusted other CAs.
-    pub resume_cluster: Option<ClusterUid>,
+    pub resume_cluster: Option<ClusterIdentity>,
     /// How long a node waits before it creates a cluster alone, so that a cluster that expects it can claim it. By default
     /// it waits only if other machines can reach it.
     pub claim_wait: Option<Duration>,

@@ -4,7 +4,7 @@ use crate::api::Node;
 use crate::cluster::authority::Authority;
 use crate::cluster::members::{Member, MemberRole, Members};
 use crate::error::ManifestStoreError;
-use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
+use netsy_api::ids::{ClusterIdentity, Incarnation, NodeId};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
@@ -41,7 +41,7 @@ fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarn
 
 impl Node {
     /// The cluster's random identity. `None` only if this node has not reached the bucket since its upgrade.
-    pub fn cluster_uid(&self) -> Option<ClusterUid> {
+    pub fn cluster_uid(&self) -> Option<ClusterIdentity> {
         self.0.registry.store.cluster_uid()
     }
 

@@ -81,7 +81,7 @@ impl Node {
             return Ok(());
         }
 
-        wait_until(SLOW_BUCKET_TIMEOUT, || is_taken() || self.0.health.trouble().is_some() || !self.is_primary()).await;
+        wait_until(SLOW_BUCKET_TIMEOUT, || is_taken() || self.0.health.fault().is_some() || !self.is_primary()).await;
         if is_taken() { Ok(()) } else { Err(self.why_voters_stay()) }
     }
 
@@ -97,7 +97,7 @@ impl Node {
 
     fn why_voters_stay(&self) -> MemberError {
         let without_failure = "a change of the voters needs the bucket, and has not finished in time";
-        MemberError::VoteStays(self.0.health.trouble().unwrap_or_else(|| without_failure.to_owned()))
+        MemberError::VoteStays(self.0.health.fault().unwrap_or_else(|| without_failure.to_owned()))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::log::progress::{contains, known_point};
 use crate::log::term_starts::TermStart;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::outage::Call;
-use crate::telemetry::{BucketHealth, settle};
+use crate::telemetry::{BucketHealth, record_outcome};
 use crate::write::LogThread;
 use crate::write::queue::Payload;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
@@ -270,7 +270,7 @@ impl Loader {
         }
 
         self.metrics.log_reads.ended(began, &loaded);
-        settle(&mut waiting, loaded.as_ref().err());
+        record_outcome(&mut waiting, loaded.as_ref().err());
 
         let state = &self.progress;
         match loaded {

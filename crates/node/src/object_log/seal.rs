@@ -8,7 +8,7 @@ use crate::error::StartError;
 use crate::host::failpoint;
 use crate::object_log::chunk::ChunkWriter;
 use crate::object_log::loader::{LoadEvents, Loader};
-use crate::telemetry::settle;
+use crate::telemetry::record_outcome;
 use netsy_api::ids::{ChunkSeq, Term};
 use netsy_bucket::log::reader::LogPiece as ReadPiece;
 use netsy_bucket::log::{Created, NewChunk};
@@ -58,7 +58,7 @@ impl Loader {
 
         let mut waiting = self.health.log.call();
         let created = self.object_log.create(&seal).await.map_err(StartError::from);
-        settle(&mut waiting, created.as_ref().err());
+        record_outcome(&mut waiting, created.as_ref().err());
 
         match created {
             Ok(Created::Landed) => {
@@ -91,7 +91,7 @@ impl Loader {
     pub(crate) async fn check_seal(&self, seq: ChunkSeq) -> BucketResult {
         let mut waiting = self.health.log.call();
         let found = self.object_log.anything_after(seq).await.map_err(StartError::from);
-        settle(&mut waiting, found.as_ref().err());
+        record_outcome(&mut waiting, found.as_ref().err());
         match found {
             Ok(found) => BucketResult::AnythingAfter(found),
             Err(error) => failed_call(error),

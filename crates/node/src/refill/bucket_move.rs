@@ -6,7 +6,7 @@ use crate::cluster::guard::Mismatch;
 use crate::cluster::wait_until;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
-use netsy_api::ids::{ClusterUid, NodeId, Nonce};
+use netsy_api::ids::{ClusterIdentity, NodeId, Nonce};
 use std::time::Duration;
 
 /// How long the Primary waits for its last upload to the old bucket, and then for its mark there. That store may be dead.
@@ -18,7 +18,7 @@ const ALTERNATIVE: &str = "or stop the cluster and copy the bucket (\"Move a clu
 #[derive(Clone, Debug)]
 pub struct MoveView {
     pub cluster_id: String,
-    pub cluster_uid: Option<ClusterUid>,
+    pub cluster_uid: Option<ClusterIdentity>,
     /// This node's bucket.
     pub store: String,
     /// The claim of the latest move.

@@ -90,10 +90,10 @@ impl Refiller {
 
         // A bucket without a manifest may belong to a new cluster, which writes its identity first.
         if matches!(mismatch, Some(Mismatch::Emptied | Mismatch::Corrupt))
-            && let Some(bucket_uid) = bucket.read_identity().await?
-            && Some(bucket_uid) != store.cluster_uid()
+            && let Some(bucket_identity) = bucket.read_identity().await?
+            && Some(bucket_identity) != store.cluster_uid()
         {
-            mismatch = Some(Mismatch::Unrelated(bucket_uid));
+            mismatch = Some(Mismatch::Unrelated(bucket_identity));
         }
 
         // A bucket that the cluster has left stays as it is, whatever it loses.

@@ -9,7 +9,7 @@ use crate::write::window::{Cursor, EntryBatch, Next};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::peer::{PrimaryFrame, ReplicaFrame};
 use netsy_bucket::format::LogPoint;
-use netsy_peer::{FollowerStream, FrameReceiver, FrameSender, Remote};
+use netsy_peer::{FrameReceiver, FrameSender, Remote, ReplicaStream};
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Append, ToReplica};
 use netsy_protocol::reconcile::Run;
@@ -51,8 +51,8 @@ impl Streams {
     }
 
     /// Serves a replica until its stream closes.
-    pub(crate) async fn serve_replica(&self, driver: &dyn StreamEvents, from: &Remote, stream: FollowerStream) {
-        let FollowerStream { sender, mut receiver } = stream;
+    pub(crate) async fn serve_replica(&self, driver: &dyn StreamEvents, from: &Remote, stream: ReplicaStream) {
+        let ReplicaStream { sender, mut receiver } = stream;
         let hello = match receiver.next().await {
             Ok(Some(frame)) => wire::hello(frame),
             _ => return,

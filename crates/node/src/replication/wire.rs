@@ -165,7 +165,7 @@ pub(crate) fn from_primary(frame: &ToReplica, log_end: Option<LogPoint>) -> peer
         ToReplica::Beat(beat) => Kind::Beat(peer::Beat {
             term: beat.term.0,
             commit: beat.commit.0,
-            store_age_ms: beat.store_age,
+            store_age_ms: beat.bucket_age,
             watch_floor: beat.watch_floor.map_or(0, |r| r.0),
             log_end,
             snapshots: beat.snapshots,
@@ -226,7 +226,7 @@ pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malfo
             let message = PrimaryHeartbeat {
                 term: term_from_wire(beat.term)?,
                 commit: index_from_wire(beat.commit)?,
-                store_age: beat.store_age_ms,
+                bucket_age: beat.store_age_ms,
                 watch_floor: (beat.watch_floor > 0).then_some(Revision(beat.watch_floor)),
                 snapshots: beat.snapshots,
             };
@@ -305,7 +305,7 @@ mod tests {
         let term = Term(5);
         let commit = LogIndex(2);
         let watch_floor = Some(Revision(3));
-        let beat = PrimaryHeartbeat { term, commit, store_age: Some(0), watch_floor, snapshots: true };
+        let beat = PrimaryHeartbeat { term, commit, bucket_age: Some(0), watch_floor, snapshots: true };
         let end = LogPoint { seq: ChunkSeq(4), ..LogPoint::START };
         for frame in [welcome, ToReplica::Beat(beat)] {
             assert_eq!(to_replica(from_primary(&frame, Some(end))), Ok((frame, vec![], Some(end))));
@@ -325,7 +325,8 @@ mod tests {
         let incarnation = Incarnation(7);
         let receipt = Receipt { term, incarnation, held: LogIndex(u64::MAX) };
         assert!(from_replica(to_primary(&ToPrimary::Receipt(receipt))).is_err());
-        let beat = PrimaryHeartbeat { term, commit: LogIndex(2), store_age: None, watch_floor: None, snapshots: false };
+        let beat =
+            PrimaryHeartbeat { term, commit: LogIndex(2), bucket_age: None, watch_floor: None, snapshots: false };
         let frame = ToReplica::Beat(beat.clone());
         let end = LogPoint { last_index: LogIndex(u64::MAX), ..LogPoint::START };
         assert!(to_replica(from_primary(&frame, Some(LogPoint::START))).is_ok());

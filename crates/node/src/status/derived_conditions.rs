@@ -1,7 +1,7 @@
 //! Derives conditions from the state that the components keep anyway, so that no component has to clear one.
 
 use crate::api::{Components, Node};
-use crate::telemetry::conditions::{Finding, Found, Kind};
+use crate::telemetry::conditions::{Found, Kind, Occurrence};
 use crate::telemetry::probes::Probed;
 use netsy_api::ids::NodeId;
 use netsy_api::log::AlarmKind;
@@ -25,7 +25,7 @@ impl Node {
             found.extend(of_upkeep(node));
             found.extend(of_limits(node));
             found.extend(of_voters(node));
-            found.extend(node.probes.findings());
+            found.extend(node.probes.occurrences());
             found
         });
     }
@@ -40,19 +40,19 @@ impl Node {
 
 fn of_bucket(node: &Components) -> Found {
     let mut found = node.bucket_checker.problems();
-    if let Some(trouble) = node.health.trouble() {
+    if let Some(fault) = node.health.fault() {
         // A new process could not register, and its peers, which can read the bucket, would refuse it for that.
-        let mut finding = Finding::new("bucket", trouble);
+        let mut occurrence = Occurrence::new("bucket", fault);
         if node.metrics.store.outage.responses.serves_only_reads() {
-            finding.blocks_restart_of.extend(node.peers.connected().into_iter().map(|peer| peer.node_id.clone()));
-            finding.blocks_restart_of.push(node.registry.me.node_id.clone());
+            occurrence.blocks_restart_of.extend(node.peers.connected().into_iter().map(|peer| peer.node_id.clone()));
+            occurrence.blocks_restart_of.push(node.registry.me.node_id.clone());
         }
-        found.push((Kind::BucketUnavailable, finding));
+        found.push((Kind::BucketUnavailable, occurrence));
     }
 
     if !node.registry.is_registered() {
         let message = "the node started from its disk, and uploads nothing until it has registered in the bucket";
-        found.push((Kind::NodeUnregistered, Finding::new("bucket", message)));
+        found.push((Kind::NodeUnregistered, Occurrence::new("bucket", message)));
     }
 
     // A cluster that is still forming may have no data key yet.
@@ -61,12 +61,12 @@ fn of_bucket(node: &Components) -> Found {
         let cause = registry.conversion_obstacle().or_else(|| registry.conversion.failure.lock().clone());
         let cause = cause.unwrap_or_else(|| "the Primary has yet to turn encryption on".to_owned());
         let message = format!("wrapping keys are configured, but the cluster does not encrypt: {cause}");
-        found.push((Kind::EncryptionOff, Finding::new("bucket", message)));
+        found.push((Kind::EncryptionOff, Occurrence::new("bucket", message)));
     }
 
     if let Some(defect) = node.object_log.bucket().known_defect() {
         let message = format!("{defect}, so a failover can lose writes, and no node can start without its disk");
-        found.push((Kind::StoreUnsafe, Finding::new("bucket", message)));
+        found.push((Kind::StoreUnsafe, Occurrence::new("bucket", message)));
     }
     found
 }
@@ -77,12 +77,12 @@ fn of_credentials(node: &Components) -> Found {
     if store.has_unusable_credentials_file() {
         let message = "a restart could lose the bucket, because a credentials file is gone or no longer works";
         let blocks_restart_of = vec![node.config.node_id.clone()];
-        found.push((Kind::CredentialsUnusable, Finding { blocks_restart_of, ..Finding::new("bucket", message) }));
+        found.push((Kind::CredentialsUnusable, Occurrence { blocks_restart_of, ..Occurrence::new("bucket", message) }));
     }
 
     if store.is_credentials_renewal_failing() {
         let message = "the node cannot refresh its credentials for the bucket";
-        found.push((Kind::CredentialsRenewalFailing, Finding::new("bucket", message)));
+        found.push((Kind::CredentialsRenewalFailing, Occurrence::new("bucket", message)));
     }
     found
 }
@@ -100,16 +100,16 @@ fn of_upkeep(node: &Components) -> Found {
     let mut found = Vec::new();
     for (subject, failure, error) in on_disk {
         let Some(error) = error else { continue };
-        found.push((Kind::DiskUpkeepFailing, Finding::new(subject, format!("{failure}: {error}"))));
+        found.push((Kind::DiskUpkeepFailing, Occurrence::new(subject, format!("{failure}: {error}"))));
     }
 
     if let Some(blockage) = readers.checkpoint_blockage() {
-        found.push((Kind::CheckpointBlocked, Finding::new("database", blockage)));
+        found.push((Kind::CheckpointBlocked, Occurrence::new("database", blockage)));
     }
 
     if let Some(error) = node.bucket_checker.snapshotter.errors.first() {
         let message = format!("background work on the bucket has failed: {error}");
-        found.push((Kind::BucketUpkeepFailing, Finding::new("bucket", message)));
+        found.push((Kind::BucketUpkeepFailing, Occurrence::new("bucket", message)));
     }
     found
 }
@@ -118,22 +118,22 @@ fn of_database(node: &Node) -> Found {
     let components = &*node.0;
     let mut found = node.integrity_status().problems();
     if let Some(damage) = damage(node) {
-        found.push((Kind::DatabaseDamaged, Finding::new("database", damage)));
+        found.push((Kind::DatabaseDamaged, Occurrence::new("database", damage)));
     }
 
     let write_fault = components.metrics.local_fault().map(|fault| format!("local database: {fault}"));
     let load_fault = components.health.faults.of_local_database();
     if let Some(full) = write_fault.or(load_fault).or(full_disk(components)) {
-        found.push((Kind::DiskFull, Finding::new("data directory", full)));
+        found.push((Kind::DiskFull, Occurrence::new("data directory", full)));
     }
 
     if let Some(message) = components.state.stall.hung_disk() {
-        found.push((Kind::DiskHangs, Finding::new("data directory", message)));
+        found.push((Kind::DiskHangs, Occurrence::new("data directory", message)));
     }
 
     let refusal = node.refuses_writes().then_some("it stores no writes");
     if let Some(reason) = node.stall().or(refusal) {
-        found.push((Kind::NodeStalled, Finding::new("database", format!("local database: {reason}"))));
+        found.push((Kind::NodeStalled, Occurrence::new("database", format!("local database: {reason}"))));
     }
     found
 }
@@ -147,17 +147,17 @@ fn of_limits(node: &Components) -> Found {
 
     for pattern in node.log_thread.overdraft.refusing() {
         let message = quota_refusal(&pattern, &node.config.node_id);
-        found.push((Kind::QuotaRefusing, Finding::new(pattern, message)));
+        found.push((Kind::QuotaRefusing, Occurrence::new(pattern, message)));
     }
 
     if node.peers.get().is_some_and(Peers::is_full) {
         let message = "this node has met too many node IDs, and connects to no new node";
-        found.push((Kind::PeerLimitReached, Finding::new("peers", message)));
+        found.push((Kind::PeerLimitReached, Occurrence::new("peers", message)));
     }
     found
 }
 
-fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Finding {
+fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Occurrence {
     let members = node.registry.members();
     let member = members.known().find(|member| node.registry.member_id(&member.id) == member_id);
     let member = member.map_or("a removed node", |member| member.id.as_str());
@@ -168,7 +168,7 @@ fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Finding {
         AlarmKind::Corrupt => "writes are rejected until it is disarmed",
     };
     let message = format!("alarm {name} of {member}: {effect} (`etcdctl alarm disarm`)");
-    Finding::new(format!("{name} of member {member_id:x}"), message)
+    Occurrence::new(format!("{name} of member {member_id:x}"), message)
 }
 
 pub(super) fn quota_refusal(pattern: &str, node: &NodeId) -> String {
@@ -181,7 +181,7 @@ pub(super) fn quota_refusal(pattern: &str, node: &NodeId) -> String {
 fn of_voters(node: &Components) -> Found {
     let mut found = Vec::new();
     if let Some((explanation, _)) = node.driver.quorum_lost() {
-        found.push((Kind::QuorumLost, Finding::new("cluster", explanation)));
+        found.push((Kind::QuorumLost, Occurrence::new("cluster", explanation)));
     }
 
     // A node that leaves expects to lose its Primary and its peers.
@@ -191,20 +191,20 @@ fn of_voters(node: &Components) -> Found {
 
     let role = node.driver.role();
     if !role.has_leader() {
-        found.push((Kind::PrimaryMissing, Finding::new("cluster", "no Primary: writes are blocked")));
+        found.push((Kind::PrimaryMissing, Occurrence::new("cluster", "no Primary: writes are blocked")));
     }
     if role.is_primary() && node.driver.status().quorum_late {
-        found.push((Kind::QuorumLate, Finding::new("cluster", QUORUM_LATE)));
+        found.push((Kind::QuorumLate, Occurrence::new("cluster", QUORUM_LATE)));
     }
 
     for voter in disconnected_voters(node) {
         let message = format!("voter {voter} is not connected to this node");
-        found.push((Kind::VoterDisconnected, Finding::new(voter.as_str(), message)));
+        found.push((Kind::VoterDisconnected, Occurrence::new(voter.as_str(), message)));
     }
     for voter in voters_with_new_database(node) {
         let message =
             format!("voter {voter} has a new database: it cannot vote until it has caught up with the Primary");
-        found.push((Kind::VoterDatabaseLost, Finding::new(voter.as_str(), message)));
+        found.push((Kind::VoterDatabaseLost, Occurrence::new(voter.as_str(), message)));
     }
     found
 }
@@ -299,8 +299,8 @@ mod tests {
 
         node.0.row_deleter.error.set("no disk");
         let found = of_upkeep(&node.0);
-        let [(Kind::DiskUpkeepFailing, finding)] = &found[..] else { panic!("{} findings", found.len()) };
-        assert_eq!(finding.message, "cannot delete compacted rows: no disk");
+        let [(Kind::DiskUpkeepFailing, occurrence)] = &found[..] else { panic!("{} findings", found.len()) };
+        assert_eq!(occurrence.message, "cannot delete compacted rows: no disk");
 
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put()).await.expect("a write");

@@ -33,7 +33,7 @@ pub struct NodeHealth {
     pub refusing_quotas: Vec<String>,
     /// Why it cannot use the bucket. A replica stays ready meanwhile, but no Elector could make it the Primary.
     #[prost(string, optional, tag = "4")]
-    pub bucket_trouble: Option<String>,
+    pub bucket_fault: Option<String>,
     /// Only from the Primary, which makes every change of them (R10).
     #[prost(message, optional, tag = "5")]
     pub(super) voters: Option<Voters>,
@@ -120,7 +120,7 @@ impl Node {
             problems: node.conditions.problems(),
             refusing_quotas: node.log_thread.overdraft.refusing(),
             slow: node.latency.slowness().map(|slowness| slowness.to_string()),
-            bucket_trouble: node.health.trouble(),
+            bucket_fault: node.health.fault(),
             voters: Voters::of_primary(self),
             conditions: node.conditions.all(),
             restart_check_age_ms,

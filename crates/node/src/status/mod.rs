@@ -3,13 +3,13 @@
 mod derived_conditions;
 pub(crate) mod health;
 pub(crate) mod member_list;
-pub(crate) mod overview;
 pub(crate) mod primary_view;
 mod problems;
 pub mod report;
 pub(crate) mod snapshots;
 pub mod stats;
 pub(crate) mod tolerance;
+pub(crate) mod view;
 
 use crate::api::Node;
 use crate::error::StartError;
@@ -57,7 +57,7 @@ pub struct NodeStatus {
     pub unready: Option<String>,
     /// Set if object storage is unreachable while this node needs it, or if this node cannot store what it reads from
     /// there.
-    pub storage_missed: Option<String>,
+    pub bucket_missed: Option<String>,
     /// R12: why no Primary can be elected, and what the operator should do.
     pub quorum_lost: Option<String>,
     /// R12: how many voters the cluster waits for.
@@ -92,8 +92,8 @@ impl Node {
         let node = &self.0;
         let metrics = &node.metrics;
         let fault = metrics.local_fault().map(|e| format!("local database: {e}"));
-        let storage_missed = self.storage_missed();
-        let fault = fault.or_else(|| storage_missed.clone());
+        let bucket_missed = self.bucket_missed();
+        let fault = fault.or_else(|| bucket_missed.clone());
         let lost = node.driver.quorum_lost();
         let fault = fault.or_else(|| lost.as_ref().map(|(text, _)| text.clone()));
         let fault = fault.or_else(|| self.migration()?.refusal().map(str::to_owned));
@@ -116,13 +116,13 @@ impl Node {
             leases: store.lease_count() as u64,
             unready: if stopping { Some("the node is stopping".into()) } else { fault },
             missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
-            storage_missed,
+            bucket_missed,
             quorum_lost: lost.map(|(text, _)| text),
         }
     }
 
     /// Whether the bucket is a directory inside the data directory, and would be lost with it.
-    pub fn is_store_in_data_dir(&self) -> bool {
+    pub fn is_bucket_in_data_dir(&self) -> bool {
         is_inside(&self.0.object_log.bucket().describe(), &self.0.config.data_dir)
     }
 
@@ -139,7 +139,7 @@ impl Node {
 
     /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object
     /// is reported by every node that needs it.
-    fn storage_missed(&self) -> Option<String> {
+    fn bucket_missed(&self) -> Option<String> {
         let role = self.0.driver.role();
         let health = &self.0.health;
         let primary = role.primary();

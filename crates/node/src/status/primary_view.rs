@@ -1,9 +1,9 @@
 //! What only the Primary knows about the cluster, and the peer request by which a replica gets it.
 
-use super::overview::progress_of;
+use super::view::progress_of;
 use crate::api::Components;
 use crate::cluster::peer_call::PeerCall;
-use crate::status::overview::{KnownBy, Progress, Restorable};
+use crate::status::view::{KnownBy, Progress, Restorable};
 use crate::upkeep::verdict::{Evidence, Restorability, RestoreState};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term, UnixMillis};
@@ -54,8 +54,8 @@ impl PrimaryView {
             held: LogIndex(node.log_end),
             known_by: if node.reported { KnownBy::Report } else { KnownBy::Primary },
             lag: node.lag_entries,
-            unarchived: node.unarchived_entries,
-            unarchived_age: node.unarchived_age_ms.map(Duration::from_millis),
+            not_uploaded: node.unarchived_entries,
+            not_uploaded_age: node.unarchived_age_ms.map(Duration::from_millis),
         })
     }
 
@@ -112,8 +112,8 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
             log_end: progress.held.0,
             reported: progress.known_by == KnownBy::Report,
             lag_entries: progress.lag,
-            unarchived_entries: progress.unarchived,
-            unarchived_age_ms: progress.unarchived_age.map(|age| age.as_millis() as u64),
+            unarchived_entries: progress.not_uploaded,
+            unarchived_age_ms: progress.not_uploaded_age.map(|age| age.as_millis() as u64),
         })
     });
 

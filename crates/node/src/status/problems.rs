@@ -2,12 +2,12 @@
 
 use super::derived_conditions::{QUORUM_LATE, quota_refusal};
 use super::health::NodeHealth;
-use super::overview::Overview;
+use super::view::StatusView;
 use crate::upkeep::verdict::Restorability;
 use netsy_api::ids::NodeId;
 use std::collections::BTreeMap;
 
-impl Overview {
+impl StatusView {
     /// One sentence for each problem in the nodes' `reports`. A problem that this node sees too appears once.
     pub fn problems(&self, verdict: &Restorability, reports: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
         let mut lines = Vec::new();
@@ -51,7 +51,7 @@ impl NodeHealth {
     /// The node's problems, each once. A release without conditions lists neither of the two fields among them.
     fn lines(&self) -> Vec<String> {
         let mut lines = self.problems.clone();
-        for line in self.unfit.iter().chain(&self.bucket_trouble) {
+        for line in self.unfit.iter().chain(&self.bucket_fault) {
             if !lines.contains(line) {
                 lines.push(line.clone());
             }
@@ -64,7 +64,7 @@ impl NodeHealth {
 mod tests {
     use super::*;
     use crate::membership::operator::NodeView;
-    use crate::telemetry::conditions::{Finding, Kind};
+    use crate::telemetry::conditions::{Kind, Occurrence};
     use crate::test_nodes::alone;
 
     fn id(name: &str) -> NodeId {
@@ -75,19 +75,19 @@ mod tests {
     async fn every_problem_of_every_connected_node_is_listed_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
-        let mut overview = node.overview().await;
+        let mut status_view = node.status_view().await;
         let verdict = node.restorability().await;
         node.finish().await;
 
-        let me = overview.cluster.nodes[0].clone();
+        let me = status_view.cluster.nodes[0].clone();
         for (name, answers) in [("peer", true), ("gone", false)] {
-            overview.cluster.nodes.push(NodeView { node_id: id(name), answers, ..me.clone() });
+            status_view.cluster.nodes.push(NodeView { node_id: id(name), answers, ..me.clone() });
         }
 
         let own = NodeHealth { problems: vec!["shared".into()], unfit: Some("shared".into()), ..Default::default() };
         let of_earlier_release = NodeHealth {
             problems: vec!["shared".into(), "its own".into()],
-            bucket_trouble: Some("no bucket".into()),
+            bucket_fault: Some("no bucket".into()),
             refusing_quotas: vec!["/a/".into()],
             ..Default::default()
         };
@@ -96,14 +96,14 @@ mod tests {
 
         let quota = quota_refusal("/a/", &id("peer"));
         let expected = [&quota, "shared", "node peer reports: its own", "node peer reports: no bucket"];
-        assert_eq!(overview.problems(&verdict, &reports), expected);
+        assert_eq!(status_view.problems(&verdict, &reports), expected);
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_kind_of_problem_has_a_line_and_no_warning_has() {
         for kind in Kind::ALL {
             let conditions = crate::telemetry::conditions::Conditions::new(id("n"));
-            let find = || conditions.set(kind, [Finding::new("subject", "the message")]);
+            let find = || conditions.set(kind, [Occurrence::new("subject", "the message")]);
             find();
             tokio::time::advance(kind.grace_period()).await;
             find();

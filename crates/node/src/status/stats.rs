@@ -82,9 +82,9 @@ pub struct PrimaryStats {
     /// The other nodes that have not stopped, sorted by name.
     pub replicas: Vec<ReplicaStats>,
     /// The entries that are not uploaded yet.
-    pub unarchived: NotUploaded,
+    pub not_uploaded: NotUploaded,
     /// The last uploaded revision.
-    pub archived: Revision,
+    pub uploaded: Revision,
 }
 
 /// The Primary's statistics for one replica.
@@ -144,8 +144,8 @@ impl Node {
                 path: primary.write_path(),
                 required_receipts: commit_quorum(&status).map_or(0, |copies| copies.saturating_sub(1)),
                 replicas: replicas.collect(),
-                unarchived: primary.uploads.backlog(node.local.uploaded().last_index),
-                archived: node.local.uploaded().revision,
+                not_uploaded: primary.uploads.backlog(node.local.uploaded().last_index),
+                uploaded: node.local.uploaded().revision,
             }
         });
 

@@ -1,7 +1,7 @@
 //! How many more voters the cluster can lose and still commit writes and elect a Primary.
 
 use super::health::NodeHealth;
-use super::overview::Overview;
+use super::view::StatusView;
 use crate::api::Node;
 use crate::membership::operator::ClusterView;
 use netsy_api::ids::NodeId;
@@ -108,15 +108,15 @@ fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool, responding: Re
 
 impl Node {
     /// Judges an [`overview`](Self::overview) and the [reports](Self::health_of_nodes) of the nodes.
-    pub fn tolerance(&self, overview: &Overview, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
-        let cluster = &overview.cluster;
+    pub fn tolerance(&self, status_view: &StatusView, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
+        let cluster = &status_view.cluster;
         let elections = self.elections();
         let is_delegated = self.elects_without_bucket();
 
         let mut healthy = BTreeSet::new();
         let mut unreported = BTreeSet::new();
         let mut responding = 0;
-        for (node, progress) in cluster.nodes.iter().zip(&overview.progress) {
+        for (node, progress) in cluster.nodes.iter().zip(&status_view.progress) {
             let votes = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.
             let lags = progress.and_then(|progress| progress.lag).is_some_and(|lag| lag > LAG_ENTRIES_MAX);
@@ -126,7 +126,7 @@ impl Node {
             }
 
             match health.get(&node.node_id) {
-                Some(report) if report.unfit.is_some() || (report.bucket_trouble.is_some() && !is_delegated) => {}
+                Some(report) if report.unfit.is_some() || (report.bucket_fault.is_some() && !is_delegated) => {}
                 Some(_) => healthy.extend([node.node_id.clone()]),
                 // It may have a full disk.
                 None => unreported.extend([node.node_id.clone()]),
@@ -138,8 +138,8 @@ impl Node {
         let rule = QuorumRule::new(count, cluster.quorum, cluster.copies_min);
 
         // Any of the healthy voters may be the one that remains, so each of them must reach the bucket.
-        let lacks_bucket = |node: &NodeId| health.get(node).is_some_and(|report| report.bucket_trouble.is_some());
-        let has_bucket = overview.bucket.trouble.is_none() && !healthy.iter().any(lacks_bucket);
+        let lacks_bucket = |node: &NodeId| health.get(node).is_some_and(|report| report.bucket_fault.is_some());
+        let has_bucket = status_view.bucket.fault.is_none() && !healthy.iter().any(lacks_bucket);
         let responding = Responding { all: responding, unfit: responding - healthy.len() - unreported.len() };
         let needed = needed(rule, has_bucket, is_delegated, responding);
 

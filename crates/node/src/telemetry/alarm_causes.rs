@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Cause {
+pub(crate) enum AlarmCause {
     /// The quota, with this many bytes in use.
     Quota(u64),
     /// A client's request.
@@ -18,11 +18,11 @@ pub(crate) enum Cause {
 
 /// The known causes, by the row that raised the alarm.
 #[derive(Debug, Default)]
-pub(crate) struct AlarmCauses(Mutex<BTreeMap<Position, Cause>>);
+pub(crate) struct AlarmCauses(Mutex<BTreeMap<Position, AlarmCause>>);
 
 impl AlarmCauses {
     /// Records why the alarm of `member_id` is active.
-    pub(crate) fn record(&self, store: &Store, member_id: u64, cause: Cause) {
+    pub(crate) fn record(&self, store: &Store, member_id: u64, cause: AlarmCause) {
         let active = store.nospace_alarms();
         let mut causes = self.0.lock();
         causes.retain(|row, _| active.contains_key(row));
@@ -38,9 +38,9 @@ impl AlarmCauses {
         for (row, member_id) in active {
             match causes.get(&row).copied() {
                 // One large request can raise the alarm well below the quota. It would again, unless space was freed.
-                Some(Cause::Quota(then)) if used < then.min(quota) / 5 * 4 => members.push(member_id),
+                Some(AlarmCause::Quota(then)) if used < then.min(quota) / 5 * 4 => members.push(member_id),
                 None if used >= quota / 10 * 9 => {
-                    causes.insert(row, Cause::Quota(quota));
+                    causes.insert(row, AlarmCause::Quota(quota));
                 }
                 _ => {}
             }

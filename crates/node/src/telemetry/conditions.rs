@@ -17,7 +17,7 @@ pub(crate) use super::condition_kinds::Kind;
 
 /// What a check has found.
 #[derive(Default)]
-pub(crate) struct Finding {
+pub(crate) struct Occurrence {
     /// The file, node or URL concerned. It tells the conditions of one kind apart.
     pub(crate) subject: String,
     pub(crate) message: String,
@@ -26,17 +26,17 @@ pub(crate) struct Finding {
     pub(crate) blocks_restart_of: Vec<NodeId>,
 }
 
-impl Finding {
+impl Occurrence {
     pub(crate) fn new(subject: impl Into<String>, message: impl Into<String>) -> Self {
         Self { subject: subject.into(), message: message.into(), ..Self::default() }
     }
 }
 
 /// Findings of several kinds.
-pub(crate) type Found = Vec<(Kind, Finding)>;
+pub(crate) type Found = Vec<(Kind, Occurrence)>;
 
 pub(crate) fn messages(found: Found) -> Vec<String> {
-    found.into_iter().map(|(_, finding)| finding.message).collect()
+    found.into_iter().map(|(_, occurrence)| occurrence.message).collect()
 }
 
 /// A condition, as nodes send it to each other and as the status has it.
@@ -131,16 +131,17 @@ impl Conditions {
     }
 
     /// Replaces the conditions of this `kind`. A condition that was found before keeps its start time.
-    pub(crate) fn set(&self, kind: Kind, findings: impl IntoIterator<Item = Finding>) {
+    pub(crate) fn set(&self, kind: Kind, occurrences: impl IntoIterator<Item = Occurrence>) {
         let Definition { name, severity, origin, remedy } = kind.definition();
-        let findings: BTreeMap<_, _> = findings.into_iter().map(|finding| (finding.subject.clone(), finding)).collect();
+        let occurrences: BTreeMap<_, _> =
+            occurrences.into_iter().map(|occurrence| (occurrence.subject.clone(), occurrence)).collect();
 
         // Log under the lock, so that the lines are in the order of the changes.
         let mut table = self.table.lock();
         let current = table.entry(kind).or_default();
         let mut previous = std::mem::take(current);
 
-        for (subject, finding) in findings {
+        for (subject, occurrence) in occurrences {
             let earlier = previous.remove(&subject);
             let was_raised = earlier.as_ref().is_some_and(|earlier| earlier.is_raised);
             let found_at = earlier.as_ref().map_or_else(Instant::now, |earlier| earlier.found_at);
@@ -148,12 +149,12 @@ impl Conditions {
 
             if is_raised && !was_raised {
                 // A component logs the details of its own state, and an error should be in the log once.
-                let text = if origin == Origin::Check { finding.message.as_str() } else { remedy };
+                let text = if origin == Origin::Check { occurrence.message.as_str() } else { remedy };
                 tracing::warn!(
                     event = "condition_raised",
                     condition = name,
                     subject = subject.as_str(),
-                    error = finding.private_error.as_deref(),
+                    error = occurrence.private_error.as_deref(),
                     "{}",
                     text
                 );
@@ -165,9 +166,9 @@ impl Conditions {
                 node: self.node.to_string(),
                 subject: subject.clone(),
                 since_ms: earlier.map_or_else(|| unix_millis().0, |earlier| earlier.condition.since_ms),
-                message: finding.message,
+                message: occurrence.message,
                 remedy: remedy.to_owned(),
-                blocks_restart_of: finding.blocks_restart_of.iter().map(NodeId::to_string).collect(),
+                blocks_restart_of: occurrence.blocks_restart_of.iter().map(NodeId::to_string).collect(),
             };
             current.insert(subject, Entry { condition, found_at, is_raised });
         }
@@ -181,9 +182,9 @@ impl Conditions {
     /// Replaces the conditions of every derived kind with those that `derive` finds.
     pub(crate) fn refresh(&self, derive: impl FnOnce() -> Found) {
         let _refreshing = self.refreshing.lock();
-        let mut by_kind: BTreeMap<Kind, Vec<Finding>> = BTreeMap::new();
-        for (kind, finding) in derive() {
-            by_kind.entry(kind).or_default().push(finding);
+        let mut by_kind: BTreeMap<Kind, Vec<Occurrence>> = BTreeMap::new();
+        for (kind, occurrence) in derive() {
+            by_kind.entry(kind).or_default().push(occurrence);
         }
 
         for kind in Kind::ALL {
@@ -247,11 +248,11 @@ mod tests {
     fn a_check_replaces_only_the_conditions_of_its_kind_and_keeps_their_start() {
         let conditions = conditions();
         let kind = Kind::PeerNotReconnectable;
-        conditions.set(Kind::PeerEntryDead, [Finding::new("url", "refused")]);
-        conditions.set(kind, [Finding::new("n2", "refused"), Finding::new("n3", "refused")]);
+        conditions.set(Kind::PeerEntryDead, [Occurrence::new("url", "refused")]);
+        conditions.set(kind, [Occurrence::new("n2", "refused"), Occurrence::new("n3", "refused")]);
         conditions.table.lock().get_mut(&kind).unwrap().get_mut("n3").unwrap().condition.since_ms = 7;
 
-        conditions.set(kind, [Finding::new("n3", "timed out")]);
+        conditions.set(kind, [Occurrence::new("n3", "timed out")]);
         let all = conditions.all();
         let [entry, peer] = &all[..] else { panic!("{all:?}") };
         assert_eq!((entry.subject.as_str(), entry.is_problem()), ("url", false));
@@ -265,8 +266,8 @@ mod tests {
     #[test]
     fn a_refresh_clears_the_derived_kinds_that_it_does_not_find_and_leaves_the_checks_alone() {
         let conditions = conditions();
-        conditions.set(Kind::MemberAbsent, [Finding::new("1", "absent")]);
-        conditions.refresh(|| vec![(Kind::DiskFull, Finding::new("disk", "full"))]);
+        conditions.set(Kind::MemberAbsent, [Occurrence::new("1", "absent")]);
+        conditions.refresh(|| vec![(Kind::DiskFull, Occurrence::new("disk", "full"))]);
         assert_eq!(names(&conditions), ["disk_full", "member_absent"]);
 
         conditions.refresh(Vec::new);
@@ -276,8 +277,8 @@ mod tests {
     #[test]
     fn the_line_of_a_check_has_the_remedy_and_the_name() {
         let conditions = conditions();
-        conditions.set(Kind::CommitsLost, [Finding::new("report", "writes were lost")]);
-        conditions.set(Kind::PeerListDead, [Finding::new("list", "dead")]);
+        conditions.set(Kind::CommitsLost, [Occurrence::new("report", "writes were lost")]);
+        conditions.set(Kind::PeerListDead, [Occurrence::new("list", "dead")]);
 
         let expected = ["writes were lost", "dead; correct NETSY_PEERS or its DNS names (peer_list_dead)"];
         assert_eq!(conditions.problems(), expected);
@@ -286,7 +287,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_finding_with_a_grace_period_counts_only_once_it_has_lasted_without_a_break() {
         let conditions = conditions();
-        let find = || conditions.set(Kind::PrimaryMissing, [Finding::new("cluster", "no Primary")]);
+        let find = || conditions.set(Kind::PrimaryMissing, [Occurrence::new("cluster", "no Primary")]);
         find();
         tokio::time::advance(GRACE_PERIOD).await;
         conditions.set(Kind::PrimaryMissing, []);

@@ -194,7 +194,7 @@ pub struct Metrics {
     /// Time to write a snapshot.
     pub snapshot_times: WorkMetrics,
     /// Duration of garbage collection: finding obsolete objects and deleting them.
-    pub clean_ups: WorkMetrics,
+    pub garbage_collections: WorkMetrics,
     /// Time to load the part of the object log that the local database lacked.
     pub log_reads: WorkMetrics,
     /// `None` if there is no snapshot, or if another node writes them.

@@ -44,14 +44,14 @@ impl BucketHealth {
     }
 
     /// Why this node cannot use the bucket, if so.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn fault(&self) -> Option<String> {
         self.faults.of_bucket().or_else(|| self.outage())
     }
 }
 
 /// Records whether a request got a response. A rejection is a response.
-pub(crate) fn settle(request: &mut Call<'_>, error: Option<&StartError>) {
-    match error.filter(|error| error.storage_is_out()) {
+pub(crate) fn record_outcome(request: &mut Call<'_>, error: Option<&StartError>) {
+    match error.filter(|error| error.bucket_is_out()) {
         Some(error) => request.failed(error.to_string()),
         None => request.responded(),
     }

@@ -1,6 +1,6 @@
 //! How the crates above the node report [conditions](super::conditions) of their own.
 
-use super::conditions::{Finding, Found, Kind};
+use super::conditions::{Found, Kind, Occurrence};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -39,11 +39,11 @@ impl Probes {
         self.0.lock().insert(probed, probe);
     }
 
-    pub(crate) fn findings(&self) -> Found {
+    pub(crate) fn occurrences(&self) -> Found {
         let mut found = Vec::new();
         for (probed, probe) in self.0.lock().iter() {
             let (kind, subject) = probed.kind_and_subject();
-            found.extend(probe().map(|message| (kind, Finding::new(subject, message))));
+            found.extend(probe().map(|message| (kind, Occurrence::new(subject, message))));
         }
         found
     }

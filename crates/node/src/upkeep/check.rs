@@ -6,10 +6,10 @@ use crate::driver::Driver;
 use crate::host::report_files::ReportNames;
 use crate::log::LocalLog;
 use crate::propose::Proposer;
-use crate::telemetry::conditions::{Finding, Found, Kind, messages};
+use crate::telemetry::conditions::{Found, Kind, Occurrence, messages};
 use crate::telemetry::metrics::Metrics;
 use crate::upkeep::Snapshotter;
-use crate::upkeep::findings::Findings;
+use crate::upkeep::results::CheckResults;
 use crate::upkeep::verdict::Restorability;
 use crate::write::primary::Primary;
 use netsy_bucket::log::ObjectLog;
@@ -62,7 +62,7 @@ pub struct BucketStatus {
 
 impl BucketStatus {
     /// One sentence for each problem that needs an operator's attention.
-    pub fn trouble(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<String> {
         let lost = messages(lost_commits(&self.lost_commit_reports));
         self.verdict.problems.iter().cloned().chain(lost).collect()
     }
@@ -76,7 +76,7 @@ pub(super) fn lost_commits(reports: &[String]) -> Found {
             "the cluster lost committed writes, and this node quarantined its copy: read {name} in its data \
              directory, then delete that file"
         );
-        found.push((Kind::CommitsLost, Finding::new(name, message)));
+        found.push((Kind::CommitsLost, Occurrence::new(name, message)));
     }
     found
 }
@@ -91,12 +91,12 @@ pub(crate) struct BucketChecker {
     pub(crate) snapshotter: Arc<Snapshotter>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) lost_commit_reports: ReportNames,
-    pub(crate) audit: Audit,
+    pub(crate) checks: CheckState,
 }
 
 #[derive(Default)]
-pub(crate) struct Audit {
-    pub(super) findings: Mutex<Findings>,
+pub(crate) struct CheckState {
+    pub(super) results: Mutex<CheckResults>,
     /// Locked for a whole check and its repair.
     verifier: tokio::sync::Mutex<Verifier>,
     conditions: tokio::sync::Mutex<ConditionCheck>,
@@ -150,18 +150,18 @@ impl BucketChecker {
 
     /// A pass in an earlier term may be days old.
     fn begin_term(&self) {
-        let mut findings = self.audit.findings.lock();
-        findings.elected_at = Some(Instant::now());
-        findings.objects_at = None;
-        findings.status.history_start = None;
-        findings.status.conditions_ignored = None;
+        let mut results = self.checks.results.lock();
+        results.elected_at = Some(Instant::now());
+        results.objects_at = None;
+        results.status.history_start = None;
+        results.status.conditions_ignored = None;
     }
 
     /// Returns whether the store was seen to enforce a create-only write. Enabling versioning ends that on Ceph.
     pub(super) async fn check_conditions(&self) -> bool {
-        let outcome = self.audit.conditions.lock().await.run(&**self.object_log.bucket()).await;
-        let mut findings = self.audit.findings.lock();
-        let status = &mut findings.status;
+        let outcome = self.checks.conditions.lock().await.run(&**self.object_log.bucket()).await;
+        let mut results = self.checks.results.lock();
+        let status = &mut results.status;
         match outcome {
             Ok(None) => {
                 if status.conditions_ignored.take().is_some() {
@@ -169,11 +169,11 @@ impl BucketChecker {
                 }
                 return true;
             }
-            Ok(Some(finding)) => {
+            Ok(Some(occurrence)) => {
                 if status.conditions_ignored.is_none() {
-                    tracing::error!(event = "bucket_conditions_ignored", %finding, "the store ignores write conditions");
+                    tracing::error!(event = "bucket_conditions_ignored", %occurrence, "the store ignores write conditions");
                 }
-                status.conditions_ignored = Some(finding);
+                status.conditions_ignored = Some(occurrence);
             }
             Err(error) => {
                 status.checks_failed += 1;
@@ -186,7 +186,7 @@ impl BucketChecker {
     /// Checks the bucket and, on the Primary, repairs it. Returns the result of the last check of the data objects.
     /// Without `with_control`, it reads the control objects only to confirm a repair.
     pub(super) async fn check_and_repair(&self, budget: ScrubBudget, with_control: bool) -> Verdict {
-        let mut verifier = self.audit.verifier.lock().await;
+        let mut verifier = self.checks.verifier.lock().await;
         let mut verdict = self.check(&mut verifier, budget, with_control).await;
         for _ in 0..REPAIRS_MAX {
             if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {
@@ -210,8 +210,8 @@ impl BucketChecker {
 
     /// Whatever damaged the data may have hit the other objects too, so a repair counts only once they are checked.
     async fn check_other_objects(&self, with_control: bool) -> Result<(), BucketError> {
-        let awaits_repair = self.audit.findings.lock().awaited_repair.is_some();
-        let has_control_fault = self.audit.findings.lock().control.is_some();
+        let awaits_repair = self.checks.results.lock().awaited_repair.is_some();
+        let has_control_fault = self.checks.results.lock().control.is_some();
         if with_control || awaits_repair || has_control_fault {
             self.check_control_objects().await?;
         }
@@ -238,28 +238,28 @@ impl BucketChecker {
     }
 
     fn record(&self, verdict: &Verdict, began: Instant, history_start: Option<HistoryStart>) {
-        let mut findings = self.audit.findings.lock();
-        findings.status.history_start = history_start;
-        findings.is_inconclusive = matches!(verdict, Verdict::Inconclusive(_));
+        let mut results = self.checks.results.lock();
+        results.status.history_start = history_start;
+        results.is_inconclusive = matches!(verdict, Verdict::Inconclusive(_));
 
         match verdict {
             Verdict::Intact { .. } => {
-                findings.status.checks_intact += 1;
-                findings.status.damage = None;
-                findings.objects_at = Some(began);
+                results.status.checks_intact += 1;
+                results.status.damage = None;
+                results.objects_at = Some(began);
             }
             Verdict::Damaged(error) => {
-                findings.status.checks_damaged += 1;
+                results.status.checks_damaged += 1;
                 let damage = error.to_string();
-                if findings.status.damage.as_ref() != Some(&damage) {
+                if results.status.damage.as_ref() != Some(&damage) {
                     tracing::error!(event = "bucket_damaged", %damage, "an object that a restore reads is missing or damaged");
                 }
-                findings.awaited_repair = Some(damage.clone());
-                findings.status.damage = Some(damage);
-                findings.objects_at = Some(began);
+                results.awaited_repair = Some(damage.clone());
+                results.status.damage = Some(damage);
+                results.objects_at = Some(began);
             }
             Verdict::Inconclusive(error) => {
-                findings.status.checks_failed += 1;
+                results.status.checks_failed += 1;
                 tracing::warn!(event = "bucket_check_failed", %error, "the bucket could not be checked");
             }
         }

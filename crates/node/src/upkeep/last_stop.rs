@@ -33,7 +33,7 @@ impl BucketChecker {
 
     /// Checks the bucket until there is a verdict. The caller bounds the time.
     pub(crate) async fn verify(&self) -> Result<(), StopError> {
-        self.audit.findings.lock().is_last_stop = true;
+        self.checks.results.lock().is_last_stop = true;
 
         let time = self.config.drain_timeout / SCRUB_TIME_DIVISOR;
         let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time };
@@ -50,7 +50,7 @@ impl BucketChecker {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
 
-        let ignored_conditions = self.audit.findings.lock().status.conditions_ignored.is_some();
+        let ignored_conditions = self.checks.results.lock().status.conditions_ignored.is_some();
         if ignored_conditions {
             self.check_conditions().await;
         }

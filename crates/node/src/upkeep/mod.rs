@@ -3,10 +3,10 @@
 //! can be restored from (`findings`, `verdict`).
 
 pub(crate) mod check;
-mod findings;
 mod history_limit;
 mod last_stop;
 mod repair;
+mod results;
 pub(crate) mod schedule;
 mod start_check;
 #[cfg(test)]

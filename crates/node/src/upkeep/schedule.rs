@@ -132,7 +132,7 @@ impl Snapshotter {
                     failpoint::hit("segment.before-fold");
                     let (segments, failed) = match merge_all(&self.object_log, &policy).await {
                         Ok(segments) => (segments, None),
-                        Err(partial) => (partial.folded, Some(partial.error)),
+                        Err(partial) => (partial.merged, Some(partial.error)),
                     };
                     // Advance even if some chunks failed to merge. They are retried once enough new chunks have
                     // accumulated.
@@ -150,7 +150,7 @@ impl Snapshotter {
                 if gc_due {
                     let began = Instant::now();
                     let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
-                    self.metrics.clean_ups.ended(began, &done);
+                    self.metrics.garbage_collections.ended(began, &done);
                     self.errors.garbage_collection.record(&done);
                     match done {
                         Ok(()) => {

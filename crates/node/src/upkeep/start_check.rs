@@ -15,7 +15,7 @@ impl BucketChecker {
             Err(ManifestStoreError::Invalid(error)) => Some(error.to_string()),
             Err(ManifestStoreError::Store(error)) => return Err(error),
         };
-        self.audit.findings.lock().control = found;
+        self.checks.results.lock().control = found;
         Ok(())
     }
 
@@ -30,7 +30,7 @@ impl BucketChecker {
             return Ok(Some(format!("object {} was replaced by an earlier version", layout::CLUSTER)));
         }
         // The last stop leaves no voter, and a new node then restores the cluster without any registration.
-        let is_needed = !self.audit.findings.lock().is_last_stop;
+        let is_needed = !self.checks.results.lock().is_last_stop;
         for voter in &manifest.voters {
             if store.registration(&voter.node_id).await?.is_none() && is_needed {
                 store.guard.suspected.notify_one();
@@ -49,7 +49,7 @@ impl BucketChecker {
         loop {
             self.check_keys(&mut check, Tried::Each).await;
             // The verdict should not outlast an outage of the key service by a minute.
-            if self.audit.findings.lock().keys.unusable.as_ref().is_some_and(BucketError::is_retryable) {
+            if self.checks.results.lock().keys.unusable.as_ref().is_some_and(BucketError::is_retryable) {
                 interval = INTERVAL_MIN;
             }
             tokio::time::sleep(interval).await;
@@ -65,31 +65,31 @@ impl BucketChecker {
         let began = Instant::now();
         let outcome = check.run(self.object_log.bucket(), keyring.settings(), current, tried).await;
 
-        let mut findings = self.audit.findings.lock();
+        let mut results = self.checks.results.lock();
         let mut found = match outcome {
             Ok(found) => found,
             Err(error) => {
-                findings.status.checks_failed += 1;
+                results.status.checks_failed += 1;
                 tracing::warn!(event = "bucket_check_failed", %error, "the bucket could not be checked");
                 return false;
             }
         };
 
         let is_final = found.unusable.as_ref().is_none_or(|error| error.kind == ErrorKind::Refused);
-        if findings.keys_at > Some(began) {
+        if results.keys_at > Some(began) {
             // A check that began later has overtaken this one.
             return is_final;
         }
 
         if tried == Tried::Any && found.unusable.is_none() {
-            if findings.keys.unusable.take().is_some() {
+            if results.keys.unusable.take().is_some() {
                 // One key works again. The next periodic check finds out about the others.
-                findings.keys.failing.clear();
+                results.keys.failing.clear();
             }
-            found.failing.clone_from(&findings.keys.failing);
+            found.failing.clone_from(&results.keys.failing);
         }
 
-        let before = (findings.keys.unusable.is_some(), findings.keys.failing.len());
+        let before = (results.keys.unusable.is_some(), results.keys.failing.len());
         if (found.unusable.is_some(), found.failing.len()) != before {
             let reason = found.unusable.as_ref().map_or_else(|| found.failing.join("; "), |error| error.reason.clone());
             if reason.is_empty() {
@@ -100,8 +100,8 @@ impl BucketChecker {
             }
         }
 
-        findings.keys = found;
-        findings.keys_at = Some(began);
+        results.keys = found;
+        results.keys_at = Some(began);
         is_final
     }
 }

@@ -57,23 +57,23 @@ async fn the_verdict_follows_the_key_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let (node, [first, second]) = encrypted(directory.path()).await;
     assert_eq!(check(&node).await, RestoreState::Restorable);
-    assert_eq!(node.archive_status().trouble(), Vec::<String>::new());
+    assert_eq!(node.bucket_status().problems(), Vec::<String>::new());
 
     let key = fs::read(&first).expect("read");
     write_new_key(&first);
     assert_eq!(check(&node).await, RestoreState::Restorable, "the other key works");
-    let status = node.archive_status();
-    assert!(status.failing_wrapping_keys == 1 && status.trouble()[0].contains("first fails"), "{status:?}");
+    let status = node.bucket_status();
+    assert!(status.failing_wrapping_keys == 1 && status.problems()[0].contains("first fails"), "{status:?}");
 
     // The status merges the two lists only if their texts are equal.
     let report = node.health_of_nodes().await.into_values().next().expect("its own report");
-    assert_eq!(report.problems, status.trouble());
+    assert_eq!(report.problems, status.problems());
     assert!(report.conditions.iter().any(|condition| condition.name == "wrapping_key_failing"), "{report:?}");
 
     fs::remove_file(second).expect("removed");
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
     assert!(!node.survives().expect("a line").contains(PROMISE));
-    assert_eq!(node.overview().await.bucket.restorable, None);
+    assert_eq!(node.status_view().await.bucket.restorable, None);
 
     fs::write(first, key).expect("written");
     assert_eq!(check(&node).await, RestoreState::Restorable);
@@ -108,13 +108,13 @@ async fn damage_is_not_repaired_until_a_member_could_start() {
     fs::remove_file(store.join(netsy_objects::layout::chunk(node.0.local.uploaded().seq))).expect("removed");
 
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
-    let status = node.archive_status();
+    let status = node.bucket_status();
     assert_eq!((status.damage.as_deref(), status.repairs), (None, 0), "{status:?}");
-    assert!(status.trouble()[0].contains("nodes/n.json is missing"), "{status:?}");
+    assert!(status.problems()[0].contains("nodes/n.json is missing"), "{status:?}");
 
     fs::rename(aside, registration).expect("moved back");
     assert_eq!(check(&node).await, RestoreState::Restorable);
-    assert_eq!(node.archive_status().repairs, 1);
+    assert_eq!(node.bucket_status().repairs, 1);
     node.finish().await;
 }
 
@@ -143,7 +143,7 @@ async fn a_replica_reports_the_verdict_of_the_primary() {
         let is_reported = verdict.state == RestoreState::Restorable && !replica.is_primary();
         if is_reported {
             assert!(verdict.age.is_some());
-            assert_eq!(replica.archive_status().verdict.state, RestoreState::Unknown, "it has checked nothing itself");
+            assert_eq!(replica.bucket_status().verdict.state, RestoreState::Unknown, "it has checked nothing itself");
         }
         is_reported
     })

@@ -1,9 +1,9 @@
 //! The one verdict on whether a new node with this configuration could restore the cluster now. Every statement about
 //! that, in the log, the status and the metrics, comes from [`Evidence::judge`].
 
-use crate::telemetry::conditions::{Finding, Found, Kind, messages};
+use crate::telemetry::conditions::{Found, Kind, Occurrence, messages};
 use netsy_api::ids::NodeId;
-use netsy_bucket::verify::unwrap_check::KeyFindings;
+use netsy_bucket::verify::unwrap_check::KeyFaults;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
 use std::path::Path;
@@ -84,7 +84,7 @@ pub(crate) struct Evidence<'a> {
     /// `control` explains a move to another bucket (R31).
     pub(crate) is_moving: bool,
     pub(crate) conditions_ignored: Option<&'a str>,
-    pub(crate) keys: Option<&'a KeyFindings>,
+    pub(crate) keys: Option<&'a KeyFaults>,
     /// The age of the oldest result; `None` while one is lacking.
     pub(crate) age: Option<Duration>,
     /// How long this node has been the Primary.
@@ -101,27 +101,27 @@ impl Evidence<'_> {
         let mut found = vec![];
         if let Some(damage) = self.damage {
             let message = format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}");
-            found.push((Kind::BucketDamaged, Finding::new("bucket", message)));
+            found.push((Kind::BucketDamaged, Occurrence::new("bucket", message)));
         }
 
         match self.control {
             Some(control) if self.is_moving => {
                 let message = format!("node {} uses no bucket, so keep all data directories: {control}", self.node);
-                found.push((Kind::BucketMoved, Finding::new("bucket", message)));
+                found.push((Kind::BucketMoved, Occurrence::new("bucket", message)));
             }
             Some(control) => {
                 let message =
                     format!("a node may be unable to start from the bucket, so keep all data directories: {control}");
-                found.push((Kind::BucketMetadataDamaged, Finding::new("bucket", message)));
+                found.push((Kind::BucketMetadataDamaged, Occurrence::new("bucket", message)));
             }
             None => {}
         }
 
-        if let Some(finding) = self.conditions_ignored {
+        if let Some(occurrence) = self.conditions_ignored {
             let message = format!(
-                "the store ignores write conditions, so no node can restart; keep all data directories: {finding}"
+                "the store ignores write conditions, so no node can restart; keep all data directories: {occurrence}"
             );
-            found.push((Kind::BucketIgnoresConditions, Finding::new("bucket", message)));
+            found.push((Kind::BucketIgnoresConditions, Occurrence::new("bucket", message)));
         }
 
         if let Some(error) = self.keys.and_then(|keys| keys.unusable.as_ref()) {
@@ -130,8 +130,10 @@ impl Evidence<'_> {
                 self.node, error.reason
             );
             let blocks_restart_of = NodeId::new(self.node).into_iter().collect();
-            found
-                .push((Kind::DataKeyUnusable, Finding { blocks_restart_of, ..Finding::new("wrapping keys", message) }));
+            found.push((
+                Kind::DataKeyUnusable,
+                Occurrence { blocks_restart_of, ..Occurrence::new("wrapping keys", message) },
+            ));
         }
 
         found
@@ -146,7 +148,7 @@ impl Evidence<'_> {
                  bucket_check_failed in the Primary's log",
                 AGE_MAX.as_secs() / 60
             );
-            found.push((Kind::BucketUnchecked, Finding::new("bucket", message)));
+            found.push((Kind::BucketUnchecked, Occurrence::new("bucket", message)));
         }
 
         if self.is_behind() {
@@ -154,7 +156,7 @@ impl Evidence<'_> {
                 "uploads are over {UPLOAD_DELAY_MAX:?} late, so recent writes are only on the nodes' disks: see the \
                  Primary's log"
             );
-            found.push((Kind::UploadsLate, Finding::new("bucket", message)));
+            found.push((Kind::UploadsLate, Occurrence::new("bucket", message)));
         }
 
         if let Some(keys) = self.keys.filter(|keys| keys.unusable.is_none()) {
@@ -162,7 +164,7 @@ impl Evidence<'_> {
                 // A failure begins with its key's name. The error after it may differ between checks.
                 let key = failure.split(" fails: ").next().unwrap_or_default();
                 let message = format!("on node {}, {failure}", self.node);
-                found.push((Kind::WrappingKeyFailing, Finding::new(key, message)));
+                found.push((Kind::WrappingKeyFailing, Occurrence::new(key, message)));
             }
         }
 
@@ -252,7 +254,7 @@ mod tests {
 
     #[test]
     fn every_combination_of_faults_is_reported_and_only_none_is_an_all_clear() {
-        let dead = KeyFindings { unusable: Some(BucketError::refused("unwrap", "k", "disabled")), failing: vec![] };
+        let dead = KeyFaults { unusable: Some(BucketError::refused("unwrap", "k", "disabled")), failing: vec![] };
         for faults in 0..1_u32 << 7 {
             let has = |bit: u32| (faults >> bit) & 1 == 1;
             let verdict = Evidence {
@@ -276,10 +278,10 @@ mod tests {
     #[test]
     fn each_failing_wrapping_key_is_a_condition_whose_subject_omits_the_error() {
         let failing = ["a", "b"].map(|name| format!("wrapping key {name} fails: request 7 was denied"));
-        let keys = KeyFindings { unusable: None, failing: failing.to_vec() };
+        let keys = KeyFaults { unusable: None, failing: failing.to_vec() };
         let found = Evidence { keys: Some(&keys), ..Evidence::default() }.problems();
 
-        let subjects: Vec<_> = found.iter().map(|(kind, finding)| (*kind, finding.subject.as_str())).collect();
+        let subjects: Vec<_> = found.iter().map(|(kind, occurrence)| (*kind, occurrence.subject.as_str())).collect();
         assert_eq!(subjects, ["wrapping key a", "wrapping key b"].map(|key| (Kind::WrappingKeyFailing, key)));
     }
 

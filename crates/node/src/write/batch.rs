@@ -12,7 +12,7 @@ use crate::host::cpu::CpuTimes;
 use crate::host::failpoint;
 use crate::log::entries::entry_cost;
 use crate::log::quota;
-use crate::telemetry::alarm_causes::Cause;
+use crate::telemetry::alarm_causes::AlarmCause;
 use crate::telemetry::trace::Span;
 use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
@@ -283,7 +283,7 @@ impl Evaluator {
 
         self.metrics.etcd.operations.evaluated(request, &evaluated);
         if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = *request {
-            self.metrics.alarm_causes.record(store, member_id, Cause::Request);
+            self.metrics.alarm_causes.record(store, member_id, AlarmCause::Request);
         }
         Ok(evaluated)
     }
@@ -435,7 +435,7 @@ impl Evaluator {
         match store.evaluate(primary.term, unix_millis(), &request, &Lookup::new(None)) {
             Ok(evaluated) => {
                 self.add_evaluated(primary, batch, evaluated);
-                self.metrics.alarm_causes.record(store, member_id, Cause::Quota(self.local.usage.bytes()));
+                self.metrics.alarm_causes.record(store, member_id, AlarmCause::Quota(self.local.usage.bytes()));
                 self.report_nospace();
             }
             Err(error) => tracing::error!(

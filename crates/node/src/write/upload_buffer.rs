@@ -119,7 +119,7 @@ impl Buffer {
     }
 
     /// The size and age of the backlog: the entries after `uploaded`, which the bucket lacks.
-    fn unarchived(&self, uploaded: LogIndex, now: UnixMillis) -> NotUploaded {
+    fn not_uploaded(&self, uploaded: LogIndex, now: UnixMillis) -> NotUploaded {
         let entries = self.last.0.saturating_sub(uploaded.0);
         if entries == 0 {
             return NotUploaded::default();
@@ -314,7 +314,7 @@ impl UploadBuffer {
 
     /// The entries after `uploaded`.
     pub(crate) fn backlog(&self, uploaded: LogIndex) -> NotUploaded {
-        self.state.lock().unarchived(uploaded, unix_millis())
+        self.state.lock().not_uploaded(uploaded, unix_millis())
     }
 
     pub(crate) fn stop(&self) {
@@ -378,8 +378,8 @@ mod tests {
     }
 
     /// The backlog at second 200: its entries, its size in MiB, and the age of its oldest entry.
-    fn unarchived(uploads: &UploadBuffer, uploaded: u64) -> (u64, u64, u64) {
-        let found = uploads.state.lock().unarchived(LogIndex(uploaded), UnixMillis(200_000));
+    fn not_uploaded(uploads: &UploadBuffer, uploaded: u64) -> (u64, u64, u64) {
+        let found = uploads.state.lock().not_uploaded(LogIndex(uploaded), UnixMillis(200_000));
         (found.entries, found.bytes / MIB as u64, found.age.as_secs())
     }
 
@@ -391,30 +391,30 @@ mod tests {
             uploads.chunk_uploaded();
             uploaded.set(last);
         };
-        assert_eq!(unarchived(&uploads, uploaded.get()), (0, 0, 0));
+        assert_eq!(not_uploaded(&uploads, uploaded.get()), (0, 0, 0));
         // Entries that were already in the log when the term began.
         uploads.extend_to(LogIndex(7));
         uploads.begin_stored_upload(&[entry(6, MIB), entry(7, MIB)]);
-        assert_eq!(unarchived(&uploads, uploaded.get()), (2, 0, 194));
+        assert_eq!(not_uploaded(&uploads, uploaded.get()), (2, 0, 194));
         uploads.push(&[entry(8, MIB), entry(9, MIB)]);
-        assert_eq!(unarchived(&uploads, uploaded.get()), (4, 2, 194));
+        assert_eq!(not_uploaded(&uploads, uploaded.get()), (4, 2, 194));
         upload(7);
-        assert_eq!(unarchived(&uploads, uploaded.get()), (2, 2, 192));
+        assert_eq!(not_uploaded(&uploads, uploaded.get()), (2, 2, 192));
         // More entries than fit in memory arrive while a chunk is in flight.
         let taken = take(&mut uploads.state.lock(), LogIndex(u64::MAX));
         uploads.state.lock().begin_upload(&taken, 2 * MIB, false);
-        assert_eq!(unarchived(&uploads, uploaded.get()), (2, 2, 192));
+        assert_eq!(not_uploaded(&uploads, uploaded.get()), (2, 2, 192));
         for index in 10..110 {
             uploads.push(&[entry(index, MIB)]);
         }
-        assert_eq!(unarchived(&uploads, uploaded.get()), (102, 102, 192));
+        assert_eq!(not_uploaded(&uploads, uploaded.get()), (102, 102, 192));
         upload(9);
         assert_eq!(uploads.state.lock().evicted_bytes, 36 * MIB);
         // Evicted entries are read back, 16 at a time.
         for first in [10, 26] {
             let read: Vec<_> = (first..first + 16).map(|index| entry(index, MIB)).collect();
             uploads.begin_stored_upload(&read);
-            assert_eq!(unarchived(&uploads, uploaded.get()), (110 - first, 110 - first, 200 - first));
+            assert_eq!(not_uploaded(&uploads, uploaded.get()), (110 - first, 110 - first, 200 - first));
             upload(first + 15);
         }
         let read: Vec<_> = (42..58).map(|index| entry(index, MIB)).collect();

@@ -30,7 +30,7 @@ impl ConditionCheck {
         if !bucket.needs_probe() {
             return Ok(None);
         }
-        self.clean_up(bucket).await?;
+        self.delete_leftovers(bucket).await?;
 
         // A new key each time: a delayed DELETE of a reused one would look like an ignored condition.
         let dir = unique_dir(netsy_runtime::unix_time().as_secs());
@@ -55,13 +55,13 @@ impl ConditionCheck {
             )),
         };
 
-        if let Err(error) = self.clean_up(bucket).await {
+        if let Err(error) = self.delete_leftovers(bucket).await {
             tracing::debug!(%error, "the next bucket check will delete this one's object");
         }
         Ok(finding)
     }
 
-    async fn clean_up(&mut self, bucket: &dyn Bucket) -> Result<(), BucketError> {
+    async fn delete_leftovers(&mut self, bucket: &dyn Bucket) -> Result<(), BucketError> {
         if let Some(key) = &self.leftover {
             bucket.delete(key).await?;
         }

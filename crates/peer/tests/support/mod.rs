@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use netsy_api::ids::{Incarnation, NodeId, Session};
 use netsy_net::tls;
 use netsy_peer::{
-    CallError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Outcome, Peer, PeerConfig, PeerEvent,
-    Peers, Remote,
+    CallError, ForwardReply, ForwardRequest, Handler, LocalNode, Outcome, Peer, PeerConfig, PeerEvent, Peers, Remote,
+    ReplicaStream,
 };
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ pub const CLUSTER: &str = "test";
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type ForwardFn = Box<dyn Fn(ForwardRequest) -> BoxFuture<'static, ForwardReply> + Send + Sync>;
-pub type ReplicateFn = Box<dyn Fn(Arc<Remote>, FollowerStream) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type ReplicateFn = Box<dyn Fn(Arc<Remote>, ReplicaStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 pub struct TestHandler {
     engine: mpsc::UnboundedSender<(Arc<Remote>, Bytes)>,
@@ -41,7 +41,7 @@ impl Handler for TestHandler {
         (self.forward)(request)
     }
 
-    fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
+    fn replicate(&self, from: &Arc<Remote>, stream: ReplicaStream) -> BoxFuture<'static, ()> {
         (self.replicate)(from.clone(), stream)
     }
 

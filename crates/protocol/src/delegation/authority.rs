@@ -2,6 +2,7 @@
 
 use super::rules::{self, revocations_needed};
 use super::{Delegation, DelegationMessage, Delegations, Elections};
+use crate::bucket_health::BucketHealth;
 use crate::command::Command;
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
@@ -11,7 +12,6 @@ use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary, Seal};
-use crate::store_health::StoreHealth;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +132,7 @@ struct AuthorityHandler<'a> {
     manifest: &'a mut ManifestView,
     outbox: &'a mut Outbox,
     lifecycle: &'a Lifecycle,
-    store: &'a StoreHealth,
+    bucket: &'a BucketHealth,
     config: &'a Config,
     now: Millis,
 }
@@ -236,7 +236,7 @@ impl AuthorityHandler<'_> {
         }
 
         let has_left_bucket = delegating.is_move_complete && !self.is_at_destination();
-        has_left_bucket || self.store.is_unreachable(self.now)
+        has_left_bucket || self.bucket.is_unreachable(self.now)
     }
 
     /// R31: whether this Primary's bucket is the one that its records name.
@@ -261,14 +261,14 @@ impl AuthorityHandler<'_> {
             || !rules::may_revoke_in(self.is_at_destination(), self.config.mutant)
             || self.primary.seal != Seal::Valid
             || self.primary.uploads_failing_since.is_some()
-            || self.store.is_failing()
+            || self.bucket.is_failing()
             || self.lifecycle.transfer.is_some()
             || self.primary.connected_voters(self.now, self.config) < needed
             || !self.has_passed_bucket_test()
         {
             return;
         }
-        if self.store.age(self.now).is_some_and(|age| age <= BUCKET_AGE_MAX) {
+        if self.bucket.age(self.now).is_some_and(|age| age <= BUCKET_AGE_MAX) {
             return self.revoke();
         }
         self.primary.delegating.wants_revocation = true;
@@ -331,9 +331,9 @@ impl AuthorityHandler<'_> {
 impl Engine {
     /// `None` unless this process is a Primary that has promised no later term.
     fn authority_handler(&mut self) -> Option<AuthorityHandler<'_>> {
-        let Self { primary, delegations, log, manifest, outbox, lifecycle, store, config, now, .. } = self;
+        let Self { primary, delegations, log, manifest, outbox, lifecycle, bucket, config, now, .. } = self;
         let primary = primary.as_mut().filter(|primary| !primary.promised_later_term(log, config))?;
-        Some(AuthorityHandler { primary, delegations, log, manifest, outbox, lifecycle, store, config, now: *now })
+        Some(AuthorityHandler { primary, delegations, log, manifest, outbox, lifecycle, bucket, config, now: *now })
     }
 
     pub(crate) fn tick_authority(&mut self) {
@@ -368,7 +368,7 @@ impl Engine {
         if passed {
             // Whatever needed the revocation requests it again.
             primary.next_plan = self.now;
-            self.store.record_success(self.now);
+            self.bucket.record_success(self.now);
             self.tick();
         }
     }

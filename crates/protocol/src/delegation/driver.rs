@@ -2,13 +2,11 @@
 
 use super::Elections;
 use super::authority::Authority;
-use crate::config::Millis;
 use crate::engine::Engine;
 use crate::manifest::Manifest;
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
 use crate::replication::primary::Primary;
-use crate::store_health::SILENCE_MAX;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// R15: only a Primary that has revoked may upload entries that are not committed.
@@ -64,7 +62,7 @@ impl Engine {
             return None;
         }
 
-        let (_, primary) = self.follower.target.as_ref()?;
+        let (_, primary) = self.replica.target.as_ref()?;
         Some(primary.node_id.clone())
     }
 

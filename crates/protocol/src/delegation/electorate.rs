@@ -171,7 +171,7 @@ impl Engine {
 
     /// Whether a read of the manifest may succeed. Only that read shows whether the cluster still uses this bucket.
     fn may_read_bucket(&self) -> bool {
-        !self.witness.unregistered && !self.store.is_out(self.now)
+        !self.witness.unregistered && !self.bucket.is_out(self.now)
     }
 
     /// The delegation in force.
@@ -186,7 +186,8 @@ impl Engine {
     ///
     /// It first reads the manifest if it can, because only the manifest shows a recovery that declared it lost (R12).
     pub(super) fn usable_delegation(&self) -> Option<&Delegation> {
-        let has_tried_manifest = self.manifest.latest().is_some() || self.store.is_failing() || !self.may_read_bucket();
+        let has_tried_manifest =
+            self.manifest.latest().is_some() || self.bucket.is_failing() || !self.may_read_bucket();
         if !has_tried_manifest || self.lifecycle.has_left() {
             return None;
         }

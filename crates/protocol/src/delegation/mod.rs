@@ -16,6 +16,7 @@ mod term;
 
 pub use electorate::{Electorate, NotElector, NotVoters};
 
+use crate::bucket_health::BucketHealth;
 use crate::command::Note;
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
@@ -25,7 +26,6 @@ use crate::manifest_view::ManifestView;
 use crate::outbox::Outbox;
 use crate::quorum::{QuorumRule, Voter};
 use crate::replication::local_log::LocalLog;
-use crate::store_health::StoreHealth;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Session, Term};
 use std::collections::BTreeMap;
@@ -285,7 +285,7 @@ impl Delegations {
         &mut self,
         now: Millis,
         log: &LocalLog,
-        store: &StoreHealth,
+        bucket: &BucketHealth,
         manifest: &ManifestView,
         config: &Config,
         outbox: &mut Outbox,
@@ -299,7 +299,7 @@ impl Delegations {
         let DelegationRecord { term, number, .. } = self.record;
         if rules::may_acknowledge(term, log.promised(), config.mutant) {
             let incarnation = config.me.incarnation;
-            let uses_bucket = store.responds(now) && self.is_at_destination(manifest);
+            let uses_bucket = bucket.responds(now) && self.is_at_destination(manifest);
             let reaches_bucket = uses_bucket || self.can_fill_destination(manifest);
             outbox.send(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
         }
@@ -313,11 +313,11 @@ impl Engine {
 
     /// Responds to the Primary if the record that it sent has become durable.
     pub(crate) fn report_record_stored(&mut self) {
-        let Self { delegations, now, log, store, manifest, config, outbox, .. } = self;
-        delegations.report_stored(*now, log, store, manifest, config, outbox);
+        let Self { delegations, now, log, bucket, manifest, config, outbox, .. } = self;
+        delegations.report_stored(*now, log, bucket, manifest, config, outbox);
     }
 
-    fn on_store_request(&mut self, from: NodeId, record: DelegationRecord) {
+    fn on_bucket_request(&mut self, from: NodeId, record: DelegationRecord) {
         let place = record.place();
         let moves = record.moves();
         self.merge_record(record);
@@ -334,7 +334,7 @@ impl Engine {
 
     pub(crate) fn on_delegation_message(&mut self, from: NodeId, message: DelegationMessage) {
         match message {
-            DelegationMessage::Store(record) => self.on_store_request(from, record),
+            DelegationMessage::Store(record) => self.on_bucket_request(from, record),
             DelegationMessage::Stored { term, number, incarnation, reaches_bucket } => {
                 if (term, number) == self.delegations.record.place() {
                     self.on_record_stored(Voter { node_id: from, incarnation }, reaches_bucket);

@@ -9,9 +9,9 @@ use crate::election::health::Peers;
 use crate::engine::Engine;
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Primary, Seal};
+use crate::replication::replica::Replica;
 use netsy_api::ids::{NodeId, Term};
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ pub(crate) struct PollHandler<'a> {
     is_electing: bool,
     log: &'a LocalLog,
     primary: Option<&'a Primary>,
-    follower: &'a Follower,
+    replica: &'a Replica,
     config: &'a Config,
     now: Millis,
 }
@@ -103,7 +103,7 @@ impl PollHandler<'_> {
         let now = self.now;
         let timeout = self.config.heartbeat_timeout();
         let promised = self.log.promised();
-        if let Some(stream) = self.follower.stream.as_ref().filter(|stream| stream.welcomed) {
+        if let Some(stream) = self.replica.stream.as_ref().filter(|stream| stream.welcomed) {
             self.poll.hear(stream.term, stream.last_heard, promised);
         }
         let own = self.primary.filter(|primary| primary.term >= promised);
@@ -114,7 +114,7 @@ impl PollHandler<'_> {
         if self.is_electing || awaits || own.is_some_and(|primary| now < primary.since + timeout) {
             return PrimaryState::Electing;
         }
-        match (&self.follower.target, self.poll.heard) {
+        match (&self.replica.target, self.poll.heard) {
             (Some((term, process)), Some((heard, at)))
                 if heard == *term
                     && *term >= promised
@@ -131,7 +131,7 @@ impl PollHandler<'_> {
     pub(super) fn on_poll(&mut self, from: NodeId) {
         // A node that polls neither leads nor runs an election.
         self.poll.awaited.take_if(|(node, _)| *node == from);
-        if self.follower.target.as_ref().is_some_and(|(_, primary)| primary.node_id == from) {
+        if self.replica.target.as_ref().is_some_and(|(_, primary)| primary.node_id == from) {
             self.poll.heard = None;
         }
         let record = self.delegations.record.clone();
@@ -215,7 +215,7 @@ impl PollHandler<'_> {
     /// How long this node leaves to the voters before it that may be running.
     fn turn(&self, delegation: &Delegation) -> Millis {
         let me = self.config.me.voter();
-        let lost = self.follower.target.as_ref().map(|(_, primary)| &primary.node_id);
+        let lost = self.replica.target.as_ref().map(|(_, primary)| &primary.node_id);
         let is_before = |voter: &Voter| voter.node_id < me.node_id || !delegation.voters.contains(&me);
         let may_run = |voter: &Voter| !self.peers.is_down(&voter.node_id) && Some(&voter.node_id) != lost;
         TURN * delegation.voters.iter().filter(|voter| is_before(voter) && may_run(voter)).count() as u64
@@ -228,7 +228,7 @@ impl Engine {
         let is_elector = self.failover.lock.held;
         let takes_part = self.usable_delegation().is_some_and(|usable| usable.voters.contains(&me) || is_elector);
 
-        let Self { failover, outbox, delegations, log, primary, follower, config, now, .. } = self;
+        let Self { failover, outbox, delegations, log, primary, replica, config, now, .. } = self;
         PollHandler {
             poll: &mut failover.poll,
             outbox,
@@ -238,7 +238,7 @@ impl Engine {
             is_electing: failover.election.is_some(),
             log,
             primary: primary.as_deref(),
-            follower,
+            replica,
             config,
             now: *now,
         }

@@ -28,7 +28,7 @@ impl Engine {
         }
         let Some(delegation) = self.usable_delegation() else { return };
 
-        let followed = self.follower.target.as_ref().map_or(Term(0), |(term, _)| *term);
+        let followed = self.replica.target.as_ref().map_or(Term(0), |(term, _)| *term);
         let known = self.log.promised().max(self.delegations.highest_term).max(self.delegations.record.term);
         let term = voter_term(known.max(followed).max(self.manifest.logged_term));
 
@@ -40,7 +40,7 @@ impl Engine {
     /// Ends this node's election if its delegation was revoked, or another election has overtaken it.
     pub(super) fn end_outdated_election(&mut self) {
         let Some(term) = self.failover.election.as_ref().and_then(|election| election.term_of_voters()) else { return };
-        let has_primary = self.follower.target.as_ref().is_some_and(|(known, _)| *known >= term);
+        let has_primary = self.replica.target.as_ref().is_some_and(|(known, _)| *known >= term);
         if self.delegation().is_none() {
             self.failover.end_election(ElectionEnd::Overtaken, "the delegation was revoked", &mut self.outbox);
         } else if has_primary || self.log.promised() > term {
@@ -109,13 +109,13 @@ impl Engine {
 
     fn begin_term(&mut self, term: Term, delegation: &Delegation) {
         self.step_down();
-        self.follower.stop(&mut self.outbox);
+        self.replica.stop(&mut self.outbox);
         let inherited = self.log.end().last_index;
         let index = inherited.next();
         let Ok((seq, _)) = self.log.store(index, &[Run { term, last_index: index }]) else { return };
         self.outbox.no_op(NoOp { seq, term, index });
         self.lifecycle.last_led = term;
-        self.follower.target = Some((term, self.config.me.clone()));
+        self.replica.target = Some((term, self.config.me.clone()));
         let mut primary =
             Primary::new(delegation.manifest(term, &self.config), self.now, self.config.settings.read_lease);
         primary.delegating = Delegating::new(Elections::Voters, self.destination().cloned());

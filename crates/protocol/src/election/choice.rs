@@ -1,6 +1,6 @@
 //! The decisions of an election (R6) or a recovery (R12): whose promises count, how many are needed, and who wins.
 
-use super::health::{Peers, STORE_TIMEOUT};
+use super::health::{BUCKET_TIMEOUT, Peers};
 use super::{Election, Promise, Step, promise_of};
 use crate::config::Millis;
 use crate::delegation::rules;
@@ -105,8 +105,8 @@ fn kept_release(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Session> 
 
 impl Promise {
     /// Whether the promiser had a recent response from object storage.
-    fn reaches_store(&self) -> bool {
-        self.store_age.is_some_and(|age| age <= STORE_TIMEOUT)
+    fn reaches_bucket(&self) -> bool {
+        self.bucket_age.is_some_and(|age| age <= BUCKET_TIMEOUT)
     }
 }
 
@@ -260,7 +260,7 @@ impl Election {
         // A Primary that the voters elect serves without the bucket.
         let winner_needs_bucket = self.delegated.is_none();
         if winner_needs_bucket {
-            narrow(candidates, needed, Promise::reaches_store);
+            narrow(candidates, needed, Promise::reaches_bucket);
         }
     }
 
@@ -272,7 +272,7 @@ impl Election {
             is_staying: !promise.stopping,
             is_not_avoided: !self.is_avoided(promise),
             is_preferred: self.prefer.as_ref() == Some(node),
-            reaches_store: promise.reaches_store(),
+            reaches_bucket: promise.reaches_bucket(),
             is_built: !promise.building,
             is_not_elector: node != elector,
             node: Reverse(node.clone()),
@@ -314,7 +314,7 @@ struct Rank {
     is_staying: bool,
     is_not_avoided: bool,
     is_preferred: bool,
-    reaches_store: bool,
+    reaches_bucket: bool,
     /// Writes would wait for a node that is still building its state.
     is_built: bool,
     is_not_elector: bool,
@@ -343,7 +343,7 @@ mod tests {
         let mut promises = BTreeMap::new();
         for &(name, end) in ends {
             let process = process(name);
-            let promise = Promise { process, end, stopping: false, store_age: Some(1), building: false, stamp: None };
+            let promise = Promise { process, end, stopping: false, bucket_age: Some(1), building: false, stamp: None };
             promises.insert(promise.process.node_id.clone(), promise);
         }
         Election {

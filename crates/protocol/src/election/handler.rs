@@ -101,7 +101,7 @@ impl ElectionHandler<'_> {
     ///
     /// `stamps` are all the stamps that the promiser stores. Each identifies a start of some voter without the bucket.
     pub(crate) fn on_promise_message(&mut self, from: NodeId, message: Message, stamps: Vec<Stamp>) {
-        let Message::Promised { election: id, term, process, end, stopping, store_age, building } = message else {
+        let Message::Promised { election: id, term, process, end, stopping, bucket_age, building } = message else {
             return;
         };
         let Some(election) = self.failover.election_with_id(id) else { return };
@@ -120,7 +120,7 @@ impl ElectionHandler<'_> {
         }
 
         let stamp = stamps.iter().find(|stamp| stamp.voter == voter).cloned();
-        election.promises.insert(from.clone(), Promise { process, end, stopping, store_age, building, stamp });
+        election.promises.insert(from.clone(), Promise { process, end, stopping, bucket_age, building, stamp });
         for stamp in stamps {
             election.stamps.merge(stamp);
         }

@@ -46,7 +46,7 @@ pub(crate) struct Promise {
     pub(crate) process: ProcessId,
     pub(crate) end: Run,
     pub(crate) stopping: bool,
-    pub(crate) store_age: Option<u64>,
+    pub(crate) bucket_age: Option<u64>,
     pub(crate) building: bool,
     /// The promiser's own stamp (R11).
     stamp: Option<Stamp>,
@@ -180,7 +180,7 @@ impl Election {
     /// Reads the manifest to learn whether the swap took effect.
     fn read_outcome(&mut self, outbox: &mut Outbox) {
         self.step = Step::Swapping;
-        outbox.store(Purpose::ElectionRead(self.id), BucketCall::ReadManifest);
+        outbox.call_bucket(Purpose::ElectionRead(self.id), BucketCall::ReadManifest);
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
             let process = process(name);
             let end = Run { term: Term(1), last_index: LogIndex(last) };
             let promised =
-                Message::Promised { election: id, term, process, end, stopping: false, store_age: Some(1), building };
+                Message::Promised { election: id, term, process, end, stopping: false, bucket_age: Some(1), building };
             engine.election_handler().on_promise_message(NodeId::new(name).expect("valid"), promised, vec![]);
         }
         let new = engine.failover.election.and_then(|election| election.proposed).expect("all promised");

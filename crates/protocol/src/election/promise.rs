@@ -1,5 +1,6 @@
 //! Promises (R2): granting them, making them durable, and their effect on a Primary.
 
+use crate::bucket_health::BucketHealth;
 use crate::config::{Config, Millis};
 use crate::delegation::poll::Poll;
 use crate::election::failover::Failover;
@@ -12,10 +13,9 @@ use crate::message::Message;
 use crate::mutant::is_mutant;
 use crate::outbox::Outbox;
 use crate::reconcile::Run;
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::store_health::StoreHealth;
+use crate::replication::replica::Replica;
 use crate::witness::{Witness, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
 
@@ -44,7 +44,7 @@ impl Primary {
 pub(crate) struct PromiseHandler<'a> {
     log: &'a mut LocalLog,
     responses: &'a mut Vec<PromiseResponse>,
-    follower: &'a mut Follower,
+    replica: &'a mut Replica,
     primary: Option<&'a mut Primary>,
     peers: &'a mut Peers,
     poll: &'a mut Poll,
@@ -53,7 +53,7 @@ pub(crate) struct PromiseHandler<'a> {
     witness: &'a Witness,
     /// Elections are delegated, so even an unregistered process relies on its disk (R11).
     trusts_disk: bool,
-    store: &'a StoreHealth,
+    bucket: &'a BucketHealth,
     config: &'a Config,
     now: Millis,
 }
@@ -68,7 +68,7 @@ impl PromiseHandler<'_> {
         let (seq, promise) = self.log.promise(term);
         self.outbox.local((seq, rules::stored_promise(promise, self.config.mutant)));
 
-        self.follower.leave_old_primary(term, self.outbox);
+        self.replica.leave_old_primary(term, self.outbox);
         if let Some(primary) = &mut self.primary
             && primary.term < term
         {
@@ -142,8 +142,8 @@ impl PromiseHandler<'_> {
                 process: self.config.me.clone(),
                 end: response.early.unwrap_or_else(|| self.log.durable_end()),
                 stopping: self.lifecycle.is_stopping(),
-                store_age: self.store.age(self.now),
-                building: self.follower.building,
+                bucket_age: self.bucket.age(self.now),
+                building: self.replica.building,
             };
 
             // R11: a promise carries this node's stamps, which expose a voter that runs on a restored backup.
@@ -162,14 +162,14 @@ impl Engine {
         // While elections are delegated to the voters, even a process that started without the bucket may promise.
         let trusts_disk = self.witness.unregistered && self.delegation().is_some();
 
-        let Self { log, failover, follower, primary, outbox, lifecycle, witness, store, config, now, .. } = self;
+        let Self { log, failover, replica, primary, outbox, lifecycle, witness, bucket, config, now, .. } = self;
         let Failover { promise_responses: responses, peers, poll, .. } = failover;
         let primary = primary.as_deref_mut();
         let now = *now;
         PromiseHandler {
             log,
             responses,
-            follower,
+            replica,
             primary,
             peers,
             poll,
@@ -177,7 +177,7 @@ impl Engine {
             lifecycle,
             witness,
             trusts_disk,
-            store,
+            bucket,
             config,
             now,
         }

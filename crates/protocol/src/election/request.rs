@@ -1,9 +1,10 @@
 //! A Primary's request for an election through the bucket (section 4): when it is sent, and when it is granted.
 
 use super::failover::{ElectionRequest, Failover};
-use super::health::STORE_TIMEOUT;
+use super::health::BUCKET_TIMEOUT;
 use super::lock::Lock;
 use super::{INCOMPLETE_REASON, rules};
+use crate::bucket_health::BucketHealth;
 use crate::command::Command;
 use crate::config::{Config, Millis};
 use crate::delegation::Elections;
@@ -12,7 +13,6 @@ use crate::message::{Message, TransferReason};
 use crate::outbox::Outbox;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::store_health::StoreHealth;
 use netsy_api::ids::{NodeId, Term};
 
 /// A Primary that commits through the bucket requests a transfer once its uploads have failed for this long, even if
@@ -26,7 +26,7 @@ impl Primary {
         now: Millis,
         lock: &Lock,
         log: &LocalLog,
-        store: &StoreHealth,
+        bucket: &BucketHealth,
         config: &Config,
         outbox: &mut Outbox,
     ) {
@@ -43,27 +43,27 @@ impl Primary {
         // A late quorum may mean that voters are missing. An election could then fail, and its promises would block
         // this Primary without electing a successor.
         let quorum_is_late = self.late;
-        let yields_for_store = self.has_lost_store(now, store) && !quorum_is_late;
+        let yields_for_bucket = self.has_lost_bucket(now, bucket) && !quorum_is_late;
 
-        let Some(reason) = rules::transfer_reason(is_blocked, yields_for_store, config.mutant) else { return };
+        let Some(reason) = rules::transfer_reason(is_blocked, yields_for_bucket, config.mutant) else { return };
         self.next_transfer_request = now + interval;
         outbox.send(elector, Message::HandOver { term: self.term, to: None, reason });
     }
 
     /// Whether this Primary's requests to object storage have failed for so long that another node should lead.
-    fn has_lost_store(&self, now: Millis, store: &StoreHealth) -> bool {
+    fn has_lost_bucket(&self, now: Millis, bucket: &BucketHealth) -> bool {
         let has_lasted = |since: Option<Millis>, period| since.is_some_and(|at| now.saturating_sub(at) >= period);
 
         let only_uploads_commit = self.tracker.as_ref().is_some_and(|tracker| tracker.only_object_log());
         if only_uploads_commit {
-            let all_requests_fail = has_lasted(store.failing_since(), STORE_TIMEOUT);
+            let all_requests_fail = has_lasted(bucket.failing_since(), BUCKET_TIMEOUT);
             let uploads_fail = has_lasted(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
             return all_requests_fail || uploads_fail;
         }
 
         // A quorum commits the writes, so only requests other than uploads count: a successor would have to upload the
         // same entries before it serves, and might fail too.
-        has_lasted(store.calls_failing_since(), STORE_TIMEOUT)
+        has_lasted(bucket.calls_failing_since(), BUCKET_TIMEOUT)
     }
 }
 
@@ -98,11 +98,11 @@ impl Engine {
             return;
         }
 
-        let wrote_recently = self.store.wrote_recently(self.now);
+        let wrote_recently = self.bucket.wrote_recently(self.now);
         match reason {
             TransferReason::Planned => {
                 // A successor that had nothing to write is trusted unless its requests to the bucket fail.
-                let is_presumed_writable = elects_itself && !is_recent_write_expected && !self.store.is_failing();
+                let is_presumed_writable = elects_itself && !is_recent_write_expected && !self.bucket.is_failing();
                 if !wrote_recently && !is_presumed_writable {
                     return;
                 }
@@ -116,12 +116,12 @@ impl Engine {
             // The Primary may still be serving with its quorum during a bucket outage.
             TransferReason::Refused if self.manifest.elections() == Elections::Voters => self.elect_after_renewal(term),
             TransferReason::Refused => self.election_handler().start(INCOMPLETE_REASON, None, None),
-            TransferReason::StoreUnreachable => {
+            TransferReason::BucketUnreachable => {
                 let mut other_voters = manifest.voters.iter().filter(|voter| voter.node_id != from);
-                let has_better_voter = other_voters.any(|voter| self.is_known_to_reach_store(&voter.node_id));
+                let has_better_voter = other_voters.any(|voter| self.is_known_to_reach_bucket(&voter.node_id));
                 // After an outage for all nodes, the bucket may respond here just before it responds to the Primary.
                 // This node's own failed uploads do not count as an outage, because it may be that Primary.
-                let had_recent_outage = !self.store.is_stable(self.now);
+                let had_recent_outage = !self.bucket.is_stable(self.now);
                 if has_better_voter && wrote_recently && !had_recent_outage {
                     self.election_handler().start("the Primary cannot reach object storage", None, Some(from));
                 }
@@ -130,15 +130,15 @@ impl Engine {
     }
 
     /// Whether `node` has had a recent response from object storage. A peer must have reported that lately.
-    fn is_known_to_reach_store(&self, node: &NodeId) -> bool {
-        let is_recent = |store_age: Option<Millis>| store_age.is_some_and(|age| age <= STORE_TIMEOUT);
-        if *node == self.config.me.node_id && is_recent(self.store.age(self.now)) {
+    fn is_known_to_reach_bucket(&self, node: &NodeId) -> bool {
+        let is_recent = |bucket_age: Option<Millis>| bucket_age.is_some_and(|age| age <= BUCKET_TIMEOUT);
+        if *node == self.config.me.node_id && is_recent(self.bucket.age(self.now)) {
             return true;
         }
 
         let Some((report, received_at)) = self.failover.peers.report_of(node) else { return false };
         let is_report_fresh = self.now.saturating_sub(*received_at) <= self.config.heartbeat_timeout();
-        is_report_fresh && is_recent(report.store_age)
+        is_report_fresh && is_recent(report.bucket_age)
     }
 
     /// Holds the request of the Primary of `term` for an election until a renewal of the elector lock has shown that
@@ -195,7 +195,7 @@ impl Engine {
             return;
         }
 
-        let is_new_term = self.follower.target.as_ref().is_none_or(|(followed_term, _)| *followed_term < term);
+        let is_new_term = self.replica.target.as_ref().is_none_or(|(followed_term, _)| *followed_term < term);
         if exists && is_new_term {
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }

@@ -125,9 +125,9 @@ pub(super) fn declined_recovery(contradiction: Option<String>, mutant: Option<Mu
 }
 
 /// Section 4: a Primary requests an election if a later promise blocks it, or else if it cannot reach object storage.
-pub(super) fn transfer_reason(is_blocked: bool, lacks_store: bool, mutant: Option<Mutant>) -> Option<TransferReason> {
+pub(super) fn transfer_reason(is_blocked: bool, lacks_bucket: bool, mutant: Option<Mutant>) -> Option<TransferReason> {
     let blocked = is_blocked.then_some(TransferReason::Refused);
-    let unreachable = lacks_store.then_some(TransferReason::StoreUnreachable);
+    let unreachable = lacks_bucket.then_some(TransferReason::BucketUnreachable);
     if is_mutant!(mutant, HalfElectionLeft) {
         return unreachable;
     }

@@ -3,7 +3,7 @@
 //! Only liveness depends on it. Any sign of trouble restores the usual intervals at once.
 
 use crate::config::Millis;
-use crate::election::health::STORE_TIMEOUT;
+use crate::election::health::BUCKET_TIMEOUT;
 use crate::engine::Engine;
 use netsy_api::ids::{NodeId, Term};
 
@@ -57,7 +57,7 @@ impl Engine {
         }
 
         let is_transferring_or_stopping = self.lifecycle.is_stepping_down() || self.nodes.is_stopped(me);
-        if self.store.is_failing() || is_transferring_or_stopping {
+        if self.bucket.is_failing() || is_transferring_or_stopping {
             return false;
         }
 
@@ -83,7 +83,7 @@ impl Engine {
         let is_fresh = self.now.saturating_sub(*received_at) <= self.config.heartbeat_timeout();
         let follows = report.hears == Some(term);
         let serves_as_primary = report.leads == Some((term, true));
-        let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_TIMEOUT);
-        is_fresh && (follows || serves_as_primary) && reaches_store && !report.stopping
+        let reaches_bucket = report.bucket_age.is_some_and(|age| age <= 2 * BUCKET_TIMEOUT);
+        is_fresh && (follows || serves_as_primary) && reaches_bucket && !report.stopping
     }
 }

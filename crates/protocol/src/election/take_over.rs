@@ -51,7 +51,7 @@ impl Primary {
     /// Starts to read the object log to its end, where the seal belongs.
     pub(crate) fn load_object_log(&mut self, outbox: &mut Outbox) {
         self.seal = Seal::Loading;
-        outbox.store(Purpose::Load(Some(self.term)), BucketCall::LoadLog);
+        outbox.call_bucket(Purpose::Load(Some(self.term)), BucketCall::LoadLog);
     }
 
     fn retry_load_later(&mut self, now: Millis) {
@@ -87,7 +87,7 @@ impl SealHandler<'_> {
         let seq = self.primary.seq.next();
         self.primary.seal = Seal::Creating;
         self.primary.seal_tried = true;
-        self.outbox.store(Purpose::Seal(term), BucketCall::CreateSeal { seq, term });
+        self.outbox.call_bucket(Purpose::Seal(term), BucketCall::CreateSeal { seq, term });
     }
 
     /// Handles the result of the create-only write of the seal. Fails if a later term's chunk has taken the seal's
@@ -138,7 +138,7 @@ impl SealHandler<'_> {
         }
 
         self.primary.seal = Seal::Checking;
-        self.outbox.store(Purpose::CheckSeal(term, seq), BucketCall::CheckSeal { seq });
+        self.outbox.call_bucket(Purpose::CheckSeal(term, seq), BucketCall::CheckSeal { seq });
     }
 
     /// Handles the listing that shows whether any chunk follows the seal at `seq`. A failed listing is repeated.
@@ -151,7 +151,7 @@ impl SealHandler<'_> {
                 self.primary.load_object_log(self.outbox);
             }
             _ => {
-                self.outbox.store(Purpose::CheckSeal(self.primary.term, seq), BucketCall::CheckSeal { seq });
+                self.outbox.call_bucket(Purpose::CheckSeal(self.primary.term, seq), BucketCall::CheckSeal { seq });
             }
         }
     }
@@ -194,7 +194,7 @@ impl Engine {
 
         let term = manifest.term;
         self.promise_handler().raise(term);
-        self.follower.stop(&mut self.outbox);
+        self.replica.stop(&mut self.outbox);
         self.lifecycle.last_led = term;
 
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
@@ -212,7 +212,7 @@ impl Engine {
     /// Handles the end of a load of the object log, which the Primary of `term` then seals. A replica's load has no
     /// term.
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: BucketResult) {
-        let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
+        let Some(term) = term else { return self.replica_handler().on_loaded(&result) };
         let Some(primary) = &mut self.primary else { return };
         let is_awaited = primary.term == term && primary.seal == Seal::Loading;
         if !is_awaited {
@@ -414,13 +414,13 @@ impl Engine {
         self.lifecycle.clear_transfer();
 
         // Only the applied entries are known to be committed. The rest must be verified with the next Primary.
-        self.follower.verified = self.log.applied();
-        self.follower.verified_term = Term(0);
-        self.follower.primary_commit = self.log.applied();
-        self.follower.retry_at = self.now;
+        self.replica.verified = self.log.applied();
+        self.replica.verified_term = Term(0);
+        self.replica.primary_commit = self.log.applied();
+        self.replica.retry_at = self.now;
 
         self.report_to_elector();
-        self.follower_handler().tick();
+        self.replica_handler().tick();
         self.request_read_index();
     }
 }

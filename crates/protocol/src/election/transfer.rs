@@ -1,5 +1,6 @@
 //! Leadership transfer (section 4).
 
+use crate::bucket_health::BucketHealth;
 use crate::command::{Command, Report};
 use crate::config::{Config, Millis};
 use crate::election::lock::Lock;
@@ -11,8 +12,7 @@ use crate::reconcile::Run;
 use crate::rejection::Rejection;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
-use crate::replication::streams::Replica;
-use crate::store_health::StoreHealth;
+use crate::replication::streams::ReplicaProgress;
 use netsy_api::ids::{LogIndex, NodeId};
 
 /// A transfer is abandoned after this long, and the Primary continues.
@@ -73,8 +73,8 @@ impl Primary {
 
         // A learner can win only if the election needs no voter's promise.
         let learners_may_win = self.manifest.rule().election == 0;
-        let is_voter = |replica: &Replica| self.manifest.is_voter(&replica.process.voter());
-        let is_live = |replica: &Replica| now.saturating_sub(replica.last_heard) <= config.heartbeat_timeout();
+        let is_voter = |replica: &ReplicaProgress| self.manifest.is_voter(&replica.process.voter());
+        let is_live = |replica: &ReplicaProgress| now.saturating_sub(replica.last_heard) <= config.heartbeat_timeout();
 
         let best = self
             .streams
@@ -88,7 +88,7 @@ impl Primary {
 
     /// Whether the log through `end` is committed, and durable on `successor`.
     fn is_drained_to(&self, successor: &NodeId, end: LogIndex) -> bool {
-        let has_log = |replica: &Replica| replica.process.node_id == *successor && replica.durable >= end;
+        let has_log = |replica: &ReplicaProgress| replica.process.node_id == *successor && replica.durable >= end;
         self.committed() >= end && self.streams.values().any(has_log)
     }
 }
@@ -99,7 +99,7 @@ struct TransferHandler<'a> {
     primary: &'a mut Primary,
     outbox: &'a mut Outbox,
     log: &'a LocalLog,
-    store: &'a StoreHealth,
+    bucket: &'a BucketHealth,
     lock: &'a Lock,
     config: &'a Config,
     now: Millis,
@@ -138,7 +138,7 @@ impl TransferHandler<'_> {
         let awaits_upload = self.primary.uploaded < through && !is_upload_overdue;
         // The election swaps the manifest, so it needs object storage and would race with another change.
         let is_changing_manifest = self.primary.change.is_some();
-        if awaits_upload || is_changing_manifest || self.store.is_failing() {
+        if awaits_upload || is_changing_manifest || self.bucket.is_failing() {
             return;
         }
 
@@ -326,12 +326,12 @@ impl Engine {
             return self.advance_transfer_by_voters();
         }
 
-        let Self { lifecycle, primary, outbox, log, store, failover, config, now, .. } = self;
+        let Self { lifecycle, primary, outbox, log, bucket, failover, config, now, .. } = self;
         let (Some(transfer), Some(primary)) = (&mut lifecycle.transfer, primary) else { return };
         let lock = &failover.lock;
         let now = *now;
         let session = config.me.session;
-        let mut handler = TransferHandler { transfer, primary, outbox, log, store, lock, config, now };
+        let mut handler = TransferHandler { transfer, primary, outbox, log, bucket, lock, config, now };
         let gave_up_read_lease = handler.advance();
 
         // R9: once the manifest records the release, the successor need not wait for the lease to expire.

@@ -2,6 +2,7 @@
 //!
 //! A change stays joint from its start until the outcome of its manifest swap is known.
 
+use crate::bucket_health::BucketHealth;
 use crate::command::{BucketCall, Command, Report};
 use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::{Config, Millis};
@@ -21,7 +22,6 @@ use crate::random::Random;
 use crate::read::rules::may_lease;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::store_health::StoreHealth;
 use crate::witness::Stamps;
 use netsy_api::ids::{LogIndex, Nonce};
 
@@ -113,7 +113,7 @@ impl Change {
 
     fn read_outcome(&mut self, outbox: &mut Outbox) {
         self.step = Step::Swapping;
-        outbox.store(Purpose::ChangeRead(self.new.nonce), BucketCall::ReadManifest);
+        outbox.call_bucket(Purpose::ChangeRead(self.new.nonce), BucketCall::ReadManifest);
     }
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct ChangeHandler<'a> {
     pub(super) stamps: &'a Stamps,
     pub(super) nodes: &'a Registry,
     pub(super) lifecycle: &'a Lifecycle,
-    pub(super) store: &'a StoreHealth,
+    pub(super) bucket: &'a BucketHealth,
     pub(super) config: &'a Config,
     pub(super) now: Millis,
 }
@@ -220,11 +220,11 @@ impl ChangeHandler<'_> {
 
 impl Engine {
     pub(crate) fn change_handler(&mut self) -> Option<ChangeHandler<'_>> {
-        let Self { primary, manifest, random, outbox, log, witness, nodes, lifecycle, store, config, now, .. } = self;
+        let Self { primary, manifest, random, outbox, log, witness, nodes, lifecycle, bucket, config, now, .. } = self;
         let primary = primary.as_mut()?;
         let stamps = &witness.stamps;
         let now = *now;
-        Some(ChangeHandler { primary, manifest, random, outbox, log, stamps, nodes, lifecycle, store, config, now })
+        Some(ChangeHandler { primary, manifest, random, outbox, log, stamps, nodes, lifecycle, bucket, config, now })
     }
 
     pub(crate) fn on_change_swap(&mut self, nonce: Nonce, result: BucketResult) {

@@ -175,7 +175,7 @@ impl Registry {
         if now >= due && !outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
             self.next_refresh = now + interval;
             self.urgent = false;
-            outbox.store(Purpose::Nodes, BucketCall::ListNodes);
+            outbox.call_bucket(Purpose::Nodes, BucketCall::ListNodes);
         }
     }
 
@@ -225,7 +225,7 @@ mod tests {
         let mut outbox = Outbox::new(node_id);
         let mut lists = |now, result| {
             registry.tick(now, false, true, &mut outbox);
-            let Some(Command::Store { call, what: BucketCall::ListNodes }) = outbox.next_output() else {
+            let Some(Command::Bucket { call, what: BucketCall::ListNodes }) = outbox.next_output() else {
                 return false;
             };
             outbox.complete(call);

@@ -13,7 +13,7 @@ use crate::quorum::{QuorumRule, Voter};
 use crate::read::rules::has_released;
 use crate::rejection::Rejection;
 use crate::replication::primary::{Phase, Primary};
-use crate::replication::streams::Replica;
+use crate::replication::streams::ReplicaProgress;
 use netsy_api::ids::{LogIndex, NodeId};
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl Plan {
 
 impl Primary {
     /// The live replicas whose durable index reaches a recent end of the log, by node.
-    fn caught_up(&self, now: Millis, silence: Millis) -> BTreeMap<&NodeId, &Replica> {
+    fn caught_up(&self, now: Millis, silence: Millis) -> BTreeMap<&NodeId, &ReplicaProgress> {
         self.streams
             .values()
             .filter(|r| r.durable >= self.caught_up_index && now.saturating_sub(r.last_heard) <= silence)
@@ -155,11 +155,11 @@ impl ChangeHandler<'_> {
         // voters are needed. A voter that restarts should not cause that, so the bucket must respond first.
         // A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
         let has_witnessed = self.primary.stamped.any_counted();
-        let awaits_registrations = has_witnessed && self.store.recovered_within(now, REGISTRATION_WAIT);
-        if self.store.calls_failing_since().is_some() || awaits_registrations {
+        let awaits_registrations = has_witnessed && self.bucket.recovered_within(now, REGISTRATION_WAIT);
+        if self.bucket.calls_failing_since().is_some() || awaits_registrations {
             return;
         }
-        let bucket_just_responded = self.store.age(now).is_some_and(|age| age <= PLAN_INTERVAL);
+        let bucket_just_responded = self.bucket.age(now).is_some_and(|age| age <= PLAN_INTERVAL);
         if !self.primary.leaving.is_empty() && !bucket_just_responded {
             self.primary.next_plan = now;
             return self.manifest.refresh(now, self.outbox);
@@ -265,7 +265,7 @@ impl ChangeHandler<'_> {
         let keeps_settings = (quorum, copies_min) == (manifest.quorum, manifest.copies_min);
         let copies_will_count = !QuorumRule::new(voters.len(), quorum, copies_min).only_object_log();
         if keeps_settings && copies_will_count && manifest.rule().only_object_log() {
-            let here = |r: &Replica| now.saturating_sub(r.last_heard) <= silence;
+            let here = |r: &ReplicaProgress| now.saturating_sub(r.last_heard) <= silence;
             let follows = |v: &Voter| primary.streams.values().any(|r| r.process.voter() == *v && here(r));
             voters.retain(|v| *v == me || follows(v));
         }
@@ -297,7 +297,7 @@ impl ChangeHandler<'_> {
 
     /// Gives a vote to the `caught_up` replicas that may have one: each in place of a silent voter, or else while there
     /// are fewer `voters` than the `limit`.
-    fn add_newcomers(&self, voters: &mut Vec<Voter>, caught_up: &BTreeMap<&NodeId, &Replica>, limit: usize) {
+    fn add_newcomers(&self, voters: &mut Vec<Voter>, caught_up: &BTreeMap<&NodeId, &ReplicaProgress>, limit: usize) {
         let me = self.config.me.voter();
         let replaces_silent_voters = rules::replaces_silent_voters(self.config);
         let is_silent = |voter: &Voter| self.silence_of(voter) > self.config.heartbeat_timeout();
@@ -311,7 +311,8 @@ impl ChangeHandler<'_> {
 
         // A replica that is still building its state could be elected, and would keep writes waiting. So it is promoted
         // afterwards, unless no other voter is live.
-        let (building, built): (Vec<&Replica>, _) = caught_up.values().copied().partition(|replica| replica.building);
+        let (building, built): (Vec<&ReplicaProgress>, _) =
+            caught_up.values().copied().partition(|replica| replica.building);
         for (replicas, are_building) in [(built, false), (building, true)] {
             let has_live_voter = voters.iter().any(|voter| *voter != me && !is_silent(voter));
             if are_building && has_live_voter {
@@ -335,7 +336,7 @@ impl ChangeHandler<'_> {
         }
     }
 
-    fn may_get_vote(&self, replica: &Replica) -> bool {
+    fn may_get_vote(&self, replica: &ReplicaProgress) -> bool {
         let node = &replica.process.node_id;
         let is_leaving = replica.stopping || self.primary.leaving.contains(&replica.process.voter());
         !is_leaving && !self.must_not_vote(node) && !self.nodes.is_held_learner(node)
@@ -375,7 +376,7 @@ impl ChangeHandler<'_> {
         }
         if let Some(known) = self.nodes.get(&node) {
             let incarnation = known.incarnation;
-            self.outbox.store(Purpose::MarkOther, BucketCall::MarkStopped { node_id: node, incarnation });
+            self.outbox.call_bucket(Purpose::MarkOther, BucketCall::MarkStopped { node_id: node, incarnation });
         }
     }
 

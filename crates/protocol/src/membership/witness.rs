@@ -16,9 +16,9 @@ use crate::message::Message;
 use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
+use crate::replication::replica::Replica;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -151,8 +151,8 @@ impl Witness {
     }
 
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
-    pub(crate) fn request_stamp(&self, follower: &Follower, config: &Config, outbox: &mut Outbox) {
-        if let Some(stream) = follower.stream.as_ref().filter(|s| s.welcomed && !self.counts_in(s.term)) {
+    pub(crate) fn request_stamp(&self, replica: &Replica, config: &Config, outbox: &mut Outbox) {
+        if let Some(stream) = replica.stream.as_ref().filter(|s| s.welcomed && !self.counts_in(s.term)) {
             let process = config.me.clone();
             let boot = self.boot;
             outbox.send(&stream.primary.node_id, WitnessMessage::Request { process, boot });
@@ -376,7 +376,7 @@ fn first_witness(stamped: &ProcessId, mutant: Option<Mutant>) -> Option<Voter> {
 impl Engine {
     pub(crate) fn on_registered(&mut self) {
         self.witness.unregistered = false;
-        if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.follower.target.clone()) {
+        if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.replica.target.clone()) {
             self.witness.send_stored(&primary.node_id, stamp, &self.config, &mut self.outbox);
         }
         self.log_handler().send_receipt();
@@ -432,7 +432,7 @@ impl Engine {
             return;
         }
         self.witness.next_retry = self.now + RETRY_INTERVAL;
-        self.witness.request_stamp(&self.follower, &self.config, &mut self.outbox);
+        self.witness.request_stamp(&self.replica, &self.config, &mut self.outbox);
         if let Some(primary) = &self.primary {
             primary.request_witnesses(&self.witness.stamps, &self.config, &mut self.outbox);
         }

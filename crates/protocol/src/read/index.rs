@@ -12,9 +12,9 @@ use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
 use crate::read::rules::{self, round_confirms, voters_can_confirm};
 use crate::read::{ReadConfirmation, ReadId, ReadStart, ReadTicket};
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
+use crate::replication::replica::Replica;
 use crate::replication::rules::counted_voter;
 use crate::witness::Witness;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
@@ -133,14 +133,14 @@ impl ReplicaReads {
     pub(crate) fn release(
         &mut self,
         log: &LocalLog,
-        follower: &Follower,
+        replica: &Replica,
         primary: Option<&Primary>,
         config: &Config,
         outbox: &mut Outbox,
     ) {
         // A Primary's own log is the reference, and needs no verification.
         let serves = primary.is_some_and(Primary::serves);
-        let is_verified = |term| serves || rules::is_verified(term, follower.verified_term, config.mutant);
+        let is_verified = |term| serves || rules::is_verified(term, replica.verified_term, config.mutant);
         let ready = |grant: &Grant| grant.index <= log.applied() && is_verified(grant.term);
         // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
         let Some(last) = self.granted.iter().rposition(ready) else { return };
@@ -159,14 +159,14 @@ impl ReplicaReads {
         &mut self,
         now: Millis,
         confirms: Option<Term>,
-        follower: &Follower,
+        replica: &Replica,
         config: &Config,
         outbox: &mut Outbox,
     ) {
         if now < self.retry_at {
             return;
         }
-        let Some((_, primary)) = follower.target.clone() else { return };
+        let Some((_, primary)) = replica.target.clone() else { return };
         if primary.node_id == config.me.node_id {
             return;
         }
@@ -198,13 +198,13 @@ pub(crate) fn confirm_response(
     term: Term,
     round: u64,
     log: &LocalLog,
-    follower: &Follower,
+    replica: &Replica,
     witness: &Witness,
     config: &Config,
 ) -> Option<Message> {
     let promised = log.promised();
     if !rules::may_confirm(term, promised, config.mutant) {
-        let exists = follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
+        let exists = replica.target.as_ref().is_some_and(|(known, _)| *known >= promised);
         return Some(Message::HigherTerm { term: promised, exists });
     }
     witness.counts_in(term).then_some(Message::Confirmed { term, round, incarnation: config.me.incarnation })
@@ -228,7 +228,7 @@ pub(crate) struct ReadHandler<'a> {
     reads: &'a mut ReplicaReads,
     outbox: &'a mut Outbox,
     log: &'a LocalLog,
-    follower: &'a Follower,
+    replica: &'a Replica,
     config: &'a Config,
     now: Millis,
 }
@@ -368,7 +368,7 @@ impl ReadHandler<'_> {
         // One read at a time, unless the newest has stalled.
         if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadConfirmation { sent, .. } if now < *sent + READ_STALLED))
         {
-            self.outbox.store(Purpose::ReadConfirmation { term, covers, sent: now }, BucketCall::ReadManifest);
+            self.outbox.call_bucket(Purpose::ReadConfirmation { term, covers, sent: now }, BucketCall::ReadManifest);
         }
     }
 
@@ -418,7 +418,7 @@ impl ReadHandler<'_> {
                 self.outbox.send(&node, Message::ReadIndex { id, term, index });
             }
             self.reads.add_grant(covers, index, Term(0));
-            self.reads.release(self.log, self.follower, Some(self.primary), self.config, self.outbox);
+            self.reads.release(self.log, self.replica, Some(self.primary), self.config, self.outbox);
         }
         self.start_reads();
     }
@@ -478,8 +478,8 @@ impl ReadHandler<'_> {
 
 impl Engine {
     pub(crate) fn read_handler(&mut self) -> Option<ReadHandler<'_>> {
-        let Self { primary, reads, outbox, log, follower, config, now, .. } = self;
-        Some(ReadHandler { primary: primary.as_mut()?, reads, outbox, log, follower, config, now: *now })
+        let Self { primary, reads, outbox, log, replica, config, now, .. } = self;
+        Some(ReadHandler { primary: primary.as_mut()?, reads, outbox, log, replica, config, now: *now })
     }
 
     /// The term of the Primary that this replica would confirm now (R9 i).
@@ -488,7 +488,7 @@ impl Engine {
             return None;
         }
 
-        let (term, _) = self.follower.target.as_ref()?;
+        let (term, _) = self.replica.target.as_ref()?;
         let confirms = rules::request_confirms(*term, self.log.promised(), self.config.mutant);
         (confirms && self.witness.counts_in(*term)).then_some(*term)
     }
@@ -501,7 +501,7 @@ impl Engine {
     }
 
     pub(crate) fn request_read_index(&mut self) {
-        self.reads.request_index(self.now, self.confirmed_term(), &self.follower, &self.config, &mut self.outbox);
+        self.reads.request_index(self.now, self.confirmed_term(), &self.replica, &self.config, &mut self.outbox);
     }
 
     pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session, confirms: Option<Term>) {
@@ -515,7 +515,7 @@ impl Engine {
         if let Some(mut handler) = self.read_handler() {
             return handler.begin();
         }
-        if self.follower.target.is_none() {
+        if self.replica.target.is_none() {
             return ReadStart::NoPrimary;
         }
         let read = self.reads.next_read();
@@ -526,7 +526,7 @@ impl Engine {
     pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
         let Some(pending) = self.reads.pending.take_if(|pending| pending.id == id) else { return };
         self.reads.add_grant(pending.covers, index, term);
-        self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
+        self.reads.release(&self.log, &self.replica, self.primary.as_deref(), &self.config, &mut self.outbox);
         if self.primary.is_none() {
             self.request_read_index();
         }

@@ -10,9 +10,9 @@ use crate::message::{Append, PrimaryHeartbeat, Receipt, ToPrimary, Welcome};
 use crate::outbox::Outbox;
 use crate::read::index::ReplicaReads;
 use crate::reconcile::{Run, Runs, with_object_log};
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
+use crate::replication::replica::Replica;
 use crate::replication::watch_floor::WatchFloor;
 use crate::replication::{rules, truncation};
 use crate::witness::Witness;
@@ -36,21 +36,21 @@ pub(super) fn apply(
     index: LogIndex,
     log: &mut LocalLog,
     reads: &mut ReplicaReads,
-    follower: &Follower,
+    replica: &Replica,
     primary: Option<&Primary>,
     config: &Config,
     outbox: &mut Outbox,
 ) {
     if log.apply(index) {
         outbox.push(Command::Show(index));
-        reads.release(log, follower, primary, config, outbox);
+        reads.release(log, replica, primary, config, outbox);
     }
 }
 
 /// The only handler that truncates the log or stores entries that this process did not create.
 pub(crate) struct LogHandler<'a> {
     log: &'a mut LocalLog,
-    follower: &'a mut Follower,
+    replica: &'a mut Replica,
     reads: &'a mut ReplicaReads,
     manifest: &'a mut ManifestView,
     outbox: &'a mut Outbox,
@@ -64,7 +64,7 @@ pub(crate) struct LogHandler<'a> {
 impl LogHandler<'_> {
     /// Reconciles the local log with the Primary's (R7).
     pub(super) fn reconcile(&mut self, welcome: &Welcome) -> Result<(), Rejected> {
-        self.follower.recovered = welcome.recovered;
+        self.replica.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = *welcome;
         if let Some(index) = rules::applicable_unverified(self.log, commit, self.config.mutant) {
             self.apply(index);
@@ -82,14 +82,14 @@ impl LogHandler<'_> {
             }
             self.truncate(after, term)?;
         }
-        if let Some(stream) = &mut self.follower.stream {
+        if let Some(stream) = &mut self.replica.stream {
             stream.welcomed = true;
         }
-        self.follower.verified = common;
-        self.follower.verified_term = term;
-        self.follower.primary_commit = commit;
-        self.follower.snapshots = false;
-        self.follower.receipted = LogIndex(0);
+        self.replica.verified = common;
+        self.replica.verified_term = term;
+        self.replica.primary_commit = commit;
+        self.replica.snapshots = false;
+        self.replica.receipted = LogIndex(0);
         Ok(())
     }
 
@@ -107,8 +107,8 @@ impl LogHandler<'_> {
                  cluster's current log"
             );
             let learned = self.manifest.latest();
-            let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
-            let known = self.follower.stream.as_ref().map(|s| s.term).max(learned.map(|m| m.term));
+            let recovered = self.replica.recovered.max(learned.and_then(|m| m.recovered));
+            let known = self.replica.stream.as_ref().map(|s| s.term).max(learned.map(|m| m.term));
             if !truncation::may_judge_conflict(source_term, known, self.config.mutant) {
                 // R12: only the manifest shows whether a recovery discarded these entries.
                 self.manifest.refresh_for(self.now, source_term, self.outbox);
@@ -121,14 +121,14 @@ impl LogHandler<'_> {
         }
         let op = self.log.truncate(after);
         self.outbox.local(op);
-        self.follower.verified = self.follower.verified.min(after);
+        self.replica.verified = self.replica.verified.min(after);
         Ok(())
     }
 
     pub(super) fn append(&mut self, append: &Append) -> Result<(), Rejected> {
         // Log matching: the append's predecessor must be in the log and verified, so that no gap can arise.
         let merge = self.log.merge(append.prev, &append.runs).ok_or(Rejected::Mismatch)?;
-        let is_predecessor_verified = append.prev.last_index <= self.follower.verified;
+        let is_predecessor_verified = append.prev.last_index <= self.replica.verified;
         if !is_predecessor_verified {
             return Err(Rejected::Mismatch);
         }
@@ -145,8 +145,8 @@ impl LogHandler<'_> {
             self.outbox.local(self.log.store(from, &append.runs).map_err(|_| Rejected::Mismatch)?);
         }
 
-        self.follower.verified = self.follower.verified.max(append.last().last_index);
-        self.follower.primary_commit = self.follower.primary_commit.max(append.commit);
+        self.replica.verified = self.replica.verified.max(append.last().last_index);
+        self.replica.primary_commit = self.replica.primary_commit.max(append.commit);
         self.send_receipt();
         Ok(())
     }
@@ -175,20 +175,20 @@ impl LogHandler<'_> {
             return self.truncate(met.common, source_term);
         }
         let op = self.log.install(runs, met.common);
-        self.follower.verified = self.follower.verified.min(met.common);
+        self.replica.verified = self.replica.verified.min(met.common);
         self.outbox.local(op);
         Ok(())
     }
 
     pub(super) fn on_primary_beat(&mut self, beat: PrimaryHeartbeat) {
-        let following = self.follower.stream.as_ref().is_some_and(|s| s.welcomed && s.term == beat.term);
+        let following = self.replica.stream.as_ref().is_some_and(|s| s.welcomed && s.term == beat.term);
         if !following || self.log.promised() > beat.term {
             return;
         }
-        self.follower.primary_commit = self.follower.primary_commit.max(beat.commit);
-        self.follower.snapshots = beat.snapshots;
-        self.follower.primary_store = beat.store_age.map(|age| (age, self.now));
-        self.follower.primary_store_term = beat.term;
+        self.replica.primary_commit = self.replica.primary_commit.max(beat.commit);
+        self.replica.snapshots = beat.snapshots;
+        self.replica.primary_bucket = beat.bucket_age.map(|age| (age, self.now));
+        self.replica.primary_bucket_term = beat.term;
         self.apply_committed();
         self.watches.on_announced(beat.watch_floor, self.outbox);
     }
@@ -197,24 +197,24 @@ impl LogHandler<'_> {
     fn apply_committed(&mut self) {
         if self.primary.is_none() {
             let index =
-                self.follower.primary_commit.min(self.follower.verified).min(rules::applicable(self.log, self.config));
+                self.replica.primary_commit.min(self.replica.verified).min(rules::applicable(self.log, self.config));
             self.apply(index);
         }
     }
 
     pub(crate) fn apply(&mut self, index: LogIndex) {
-        apply(index, self.log, self.reads, self.follower, self.primary, self.config, self.outbox);
+        apply(index, self.log, self.reads, self.replica, self.primary, self.config, self.outbox);
     }
 
     /// Applies what has committed, then sends the durable, verified index to the Primary (R5) if it has advanced.
     pub(crate) fn send_receipt(&mut self) {
         self.apply_committed();
-        let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let held = receipt_index(self.follower.verified, self.log.durable(), self.config.mutant);
+        let Some(stream) = self.replica.stream.as_ref().filter(|s| s.welcomed) else { return };
+        let held = receipt_index(self.replica.verified, self.log.durable(), self.config.mutant);
         let kept = may_accept(stream.term, self.log.promised(), self.config.mutant);
-        if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
+        if held > self.replica.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
-            self.follower.receipted = held;
+            self.replica.receipted = held;
             let stream = stream.id;
             let frame = ToPrimary::Receipt(receipt);
             self.outbox.push(Command::ToPrimary { stream, frame });
@@ -224,9 +224,9 @@ impl LogHandler<'_> {
 
 impl Engine {
     pub(crate) fn log_handler(&mut self) -> LogHandler<'_> {
-        let Self { log, follower, reads, manifest, outbox, primary, witness, watches, config, now, .. } = self;
+        let Self { log, replica, reads, manifest, outbox, primary, witness, watches, config, now, .. } = self;
         let primary = primary.as_deref();
         let now = *now;
-        LogHandler { log, follower, reads, manifest, outbox, primary, witness, watches, config, now }
+        LogHandler { log, replica, reads, manifest, outbox, primary, witness, watches, config, now }
     }
 }

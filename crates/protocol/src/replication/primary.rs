@@ -1,5 +1,6 @@
 //! The Primary's state, its commit index (R5), and committing through the bucket when the quorum is late (R8).
 
+use crate::bucket_health::BucketHealth;
 use crate::command::{Command, Report};
 use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::{Config, Millis};
@@ -16,14 +17,13 @@ use crate::quorum::Voter;
 use crate::read::index::{RemoteRequest, ReplicaReads, Round};
 use crate::read::{ReadId, ReadLease};
 use crate::replication::commit::first_counted;
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::log_handler::apply;
+use crate::replication::replica::Replica;
 use crate::replication::rules::counted_voter;
 use crate::replication::snapshots::SnapshotWriter;
-use crate::replication::streams::Replica;
+use crate::replication::streams::ReplicaProgress;
 use crate::replication::watch_floor::FloorRound;
-use crate::store_health::StoreHealth;
 use crate::witness::Stamped;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Revision, Session, Term};
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ pub(crate) struct Primary {
     pub(crate) seal_losses: u32,
     /// `None` until the takeover is complete (R4).
     pub(crate) tracker: Option<CommitTracker>,
-    pub(crate) streams: BTreeMap<StreamId, Replica>,
+    pub(crate) streams: BTreeMap<StreamId, ReplicaProgress>,
     /// Handshakes that wait for the takeover to complete.
     pub(crate) waiting_hellos: BTreeMap<StreamId, Hello>,
     /// When each voter was last heard from.
@@ -284,14 +284,14 @@ impl Primary {
         now: Millis,
         log: &LocalLog,
         nodes: &Registry,
-        store: &StoreHealth,
+        bucket: &BucketHealth,
         config: &Config,
         outbox: &mut Outbox,
     ) {
         if now >= self.next_beat {
             self.next_beat = now + config.settings.heartbeat_interval;
-            self.send_heartbeats(now, store, config, outbox);
-            if store.is_failing() || self.delegating.authority.voters_may_elect() {
+            self.send_heartbeats(now, bucket, config, outbox);
+            if bucket.is_failing() || self.delegating.authority.voters_may_elect() {
                 self.announce_to_peers(nodes, config, outbox);
             }
         }
@@ -300,7 +300,7 @@ impl Primary {
             self.next_end = now + config.settings.heartbeat_interval / 5;
             self.caught_up_index = std::mem::replace(&mut self.next_caught_up_index, log.end().last_index);
         }
-        self.track_quorum(now, config.settings.quorum_timeout, store.is_failing(), outbox);
+        self.track_quorum(now, config.settings.quorum_timeout, bucket.is_failing(), outbox);
         self.update_upload_mode(outbox);
     }
 
@@ -321,7 +321,7 @@ pub(crate) struct CommitHandler<'a> {
     log: &'a mut LocalLog,
     reads: &'a mut ReplicaReads,
     outbox: &'a mut Outbox,
-    follower: &'a Follower,
+    replica: &'a Replica,
     manifest: &'a ManifestView,
     config: &'a Config,
     now: Millis,
@@ -429,14 +429,14 @@ impl CommitHandler<'_> {
     }
 
     fn apply(&mut self, index: LogIndex) {
-        apply(index, self.log, self.reads, self.follower, Some(self.primary), self.config, self.outbox);
+        apply(index, self.log, self.reads, self.replica, Some(self.primary), self.config, self.outbox);
     }
 }
 
 impl Engine {
     pub(crate) fn commit_handler(&mut self) -> Option<CommitHandler<'_>> {
-        let Self { primary, log, reads, outbox, follower, manifest, config, now, .. } = self;
-        Some(CommitHandler { primary: primary.as_mut()?, log, reads, outbox, follower, manifest, config, now: *now })
+        let Self { primary, log, reads, outbox, replica, manifest, config, now, .. } = self;
+        Some(CommitHandler { primary: primary.as_mut()?, log, reads, outbox, replica, manifest, config, now: *now })
     }
 
     /// Whether this node is the Primary, and the other voters that follow it are a commit quorum.
@@ -458,7 +458,7 @@ impl Engine {
 
     pub(crate) fn tick_primary(&mut self) {
         let Some(primary) = self.primary.as_mut().filter(|primary| primary.replicates()) else { return };
-        primary.tick(self.now, &self.log, &self.nodes, &self.store, &self.config, &mut self.outbox);
+        primary.tick(self.now, &self.log, &self.nodes, &self.bucket, &self.config, &mut self.outbox);
         self.step_down_if_election_failed();
         if self.has_delegated() {
             return self.elect_again_if_refused();
@@ -466,8 +466,8 @@ impl Engine {
         let Some(primary) = &mut self.primary else { return };
         // The Elector does not know of a successor's own election, and would start another.
         if !self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.direct) {
-            let Self { now, failover, log, store, config, outbox, .. } = self;
-            primary.request_transfer_if_needed(*now, &failover.lock, log, store, config, outbox);
+            let Self { now, failover, log, bucket, config, outbox, .. } = self;
+            primary.request_transfer_if_needed(*now, &failover.lock, log, bucket, config, outbox);
         }
     }
 }

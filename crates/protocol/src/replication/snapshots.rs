@@ -6,8 +6,8 @@
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::StreamId;
-use crate::replication::follower::Follower;
 use crate::replication::primary::{Phase, Primary};
+use crate::replication::replica::Replica;
 use netsy_api::ids::NodeId;
 
 /// A replica that has lagged for this long loses the task.
@@ -54,7 +54,7 @@ impl Primary {
     }
 }
 
-impl Follower {
+impl Replica {
     /// Whether this node recently failed to write a snapshot.
     pub(crate) fn no_snapshots(&self, now: Millis) -> bool {
         now < self.no_snapshots_until
@@ -73,8 +73,8 @@ impl Engine {
         match &self.primary {
             Some(primary) => primary.phase == Phase::Ready && primary.snapshot_writer.is_none(),
             None => {
-                let requested = self.follower.snapshots && !self.follower.no_snapshots(self.now);
-                requested && self.follower.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
+                let requested = self.replica.snapshots && !self.replica.no_snapshots(self.now);
+                requested && self.replica.target.as_ref().is_some_and(|(term, _)| self.hears(*term))
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The Primary's side of the replication streams: handshakes (R7), receipts (R5, R11) and heartbeats.
 
+use crate::bucket_health::BucketHealth;
 use crate::command::{Command, Report};
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
@@ -12,7 +13,6 @@ use crate::reconcile::with_object_log;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use crate::replication::rules;
-use crate::store_health::StoreHealth;
 use crate::witness::{Stamps, WitnessMessage};
 use netsy_api::ids::{LogIndex, Revision, Term};
 
@@ -21,7 +21,7 @@ const STREAMS_MAX: usize = 256;
 
 /// A replica, as its Primary sees it.
 #[derive(Clone, Debug)]
-pub(crate) struct Replica {
+pub(crate) struct ReplicaProgress {
     pub(crate) process: ProcessId,
     /// Its durable index, according to its receipts.
     pub(crate) durable: LogIndex,
@@ -54,20 +54,20 @@ impl Primary {
         }
     }
 
-    fn beat(&self, stream: StreamId, now: Millis, store: &StoreHealth) -> PrimaryHeartbeat {
+    fn beat(&self, stream: StreamId, now: Millis, bucket: &BucketHealth) -> PrimaryHeartbeat {
         PrimaryHeartbeat {
             term: self.term,
             commit: self.committed(),
-            store_age: store.age(now),
+            bucket_age: bucket.age(now),
             watch_floor: self.floor_announced,
             snapshots: self.snapshots_on(stream),
         }
     }
 
-    pub(crate) fn send_heartbeats(&mut self, now: Millis, store: &StoreHealth, config: &Config, outbox: &mut Outbox) {
+    pub(crate) fn send_heartbeats(&mut self, now: Millis, bucket: &BucketHealth, config: &Config, outbox: &mut Outbox) {
         self.choose_snapshot_writer(now, config);
         for &stream in self.streams.keys() {
-            outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(self.beat(stream, now, store)) });
+            outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(self.beat(stream, now, bucket)) });
         }
     }
 
@@ -125,7 +125,7 @@ pub(crate) struct HandshakeHandler<'a> {
     primary: &'a mut Primary,
     outbox: &'a mut Outbox,
     log: &'a LocalLog,
-    store: &'a StoreHealth,
+    bucket: &'a BucketHealth,
     stamps: &'a Stamps,
     config: &'a Config,
     now: Millis,
@@ -160,7 +160,7 @@ impl HandshakeHandler<'_> {
     /// its log for replicas would slow the Primary's writes.
     fn is_far_behind(&self, hello: &Hello, common: LogIndex) -> bool {
         let bytes = self.primary.uploaded.0.saturating_sub(common.0).saturating_mul(self.log.entry_bytes);
-        hello.may_load && !self.store.is_failing() && bytes > self.config.settings.stream_bytes_max
+        hello.may_load && !self.bucket.is_failing() && bytes > self.config.settings.stream_bytes_max
     }
 
     fn welcome(&mut self, stream: StreamId, hello: Hello) {
@@ -217,7 +217,7 @@ impl HandshakeHandler<'_> {
         };
         self.primary.streams.insert(
             stream,
-            Replica {
+            ReplicaProgress {
                 process: hello.process,
                 durable: LogIndex(0),
                 last_heard: now,
@@ -229,22 +229,22 @@ impl HandshakeHandler<'_> {
             },
         );
         self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Welcome(welcome) });
-        let beat = self.primary.beat(stream, now, self.store);
+        let beat = self.primary.beat(stream, now, self.bucket);
         self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Beat(beat) });
     }
 }
 
 impl Engine {
     pub(crate) fn handshake_handler(&mut self) -> Option<HandshakeHandler<'_>> {
-        let Self { primary, outbox, log, store, witness, config, now, .. } = self;
+        let Self { primary, outbox, log, bucket, witness, config, now, .. } = self;
         let primary = primary.as_mut()?;
         let stamps = &witness.stamps;
         let now = *now;
-        Some(HandshakeHandler { primary, outbox, log, store, stamps, config, now })
+        Some(HandshakeHandler { primary, outbox, log, bucket, stamps, config, now })
     }
 
     pub(crate) fn on_hello(&mut self, stream: StreamId, hello: Hello) {
-        let higher = self.follower.target.as_ref().map(|(term, _)| *term).filter(|term| *term > hello.term);
+        let higher = self.replica.target.as_ref().map(|(term, _)| *term).filter(|term| *term > hello.term);
         if !self.handshake_handler().is_some_and(|mut handler| handler.on_hello(stream, hello)) {
             self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher, forgetful: false } });
         }
@@ -254,11 +254,11 @@ impl Engine {
     /// no entries to send.
     pub fn beat(&self, stream: StreamId) -> PrimaryHeartbeat {
         match &self.primary {
-            Some(primary) => primary.beat(stream, self.now, &self.store),
+            Some(primary) => primary.beat(stream, self.now, &self.bucket),
             None => PrimaryHeartbeat {
                 term: Term(0),
                 commit: self.committed(),
-                store_age: self.store.age(self.now),
+                bucket_age: self.bucket.age(self.now),
                 watch_floor: None,
                 snapshots: false,
             },

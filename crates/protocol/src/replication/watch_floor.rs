@@ -116,7 +116,7 @@ impl Engine {
     pub(crate) fn on_compact_wanted(&mut self, wanted: Revision) {
         let Some(primary) = &mut self.primary else { return };
         if primary.announce_floor(wanted, self.watches.lowest(), self.now, &self.config, &mut self.outbox) {
-            primary.send_heartbeats(self.now, &self.store, &self.config, &mut self.outbox);
+            primary.send_heartbeats(self.now, &self.bucket, &self.config, &mut self.outbox);
         }
     }
 
@@ -125,7 +125,7 @@ impl Engine {
         if let Some(round) = self.primary.as_mut().and_then(|p| p.floor.as_mut()).filter(|r| r.floor == floor) {
             round.own = Some(lowest);
         }
-        self.follower_handler().send_alive();
+        self.replica_handler().send_alive();
         if let Some(primary) = &mut self.primary {
             primary.advance_floor(self.now, &self.config, &mut self.outbox);
         }

@@ -32,11 +32,11 @@ async fn failure_reason(service: &Service, query: Query<'_>) -> Option<String> {
         return Some(format!("RANGE ERROR:{why}"));
     }
     if !service.has_leader() {
-        let why = status.storage_missed.or(status.quorum_lost).map(|why| format!(": {why}")).unwrap_or_default();
+        let why = status.bucket_missed.or(status.quorum_lost).map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("RAFT NO LEADER{why}"));
     }
     let reason = service.check_linearizable_read().await.err()?.message;
     // Read the status again: the wait may have revealed an object storage failure.
-    let why = service.node().status().storage_missed.map(|why| format!(" ({why})")).unwrap_or_default();
+    let why = service.node().status().bucket_missed.map(|why| format!(" ({why})")).unwrap_or_default();
     Some(format!("RANGE ERROR:{reason}{why}"))
 }

@@ -37,7 +37,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     certificates(service.certificate_expiry(stats.certificates), &mut page);
     elections(metrics, &stats, &mut page);
     object_storage(&metrics.store, &mut page);
-    archive(service, &mut page);
+    bucket_status(service, &mut page);
     watches(service, &mut page);
     leases(service, &mut page);
     etcd_metrics::add(service.node(), &mut page);
@@ -211,7 +211,7 @@ fn storage(metrics: &Metrics, page: &mut Page) {
     for (name, help, work) in [
         ("netsy_snapshot_creation_duration_seconds", "Time to write a snapshot and read it back.", snapshots),
         ("netsy_compaction_duration_seconds", "Time to delete compacted rows.", compactions),
-        ("netsy_clean_up_duration_seconds", "Duration of bucket garbage collection.", &metrics.clean_ups),
+        ("netsy_clean_up_duration_seconds", "Duration of bucket garbage collection.", &metrics.garbage_collections),
         ("netsy_log_read_duration_seconds", "Time to load missing entries from the object log.", &metrics.log_reads),
     ] {
         page.head(MetricType::HISTOGRAM, name, help);
@@ -295,8 +295,8 @@ fn integrity(service: &Service, page: &mut Page) {
     page.gauge("netsy_feature_level_supported", help, service.node().feature_level_max().0);
 }
 
-fn archive(service: &Service, page: &mut Page) {
-    let status = service.node().archive_status();
+fn bucket_status(service: &Service, page: &mut Page) {
+    let status = service.node().bucket_status();
     let help = "Whether an object that a restore reads is missing or damaged, and not repaired yet.";
     page.gauge("netsy_bucket_damaged", help, u8::from(status.damage.is_some()));
     let help = "Whether the store ignored the condition of a create-only write in the last check.";
@@ -348,15 +348,15 @@ fn writes(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
         page.sample(&[], metrics.late_quorums.load(Ordering::Relaxed));
     }
 
-    let archived = primary.map(|primary| primary.archived.0);
-    page.gauge_if("netsy_primary_object_storage_revision", "The newest revision that is in the bucket.", archived);
-    let unarchived = primary.map(|primary| primary.unarchived);
+    let uploaded = primary.map(|primary| primary.uploaded.0);
+    page.gauge_if("netsy_primary_object_storage_revision", "The newest revision that is in the bucket.", uploaded);
+    let not_uploaded = primary.map(|primary| primary.not_uploaded);
     let name = "netsy_primary_chunk_buffer_records";
-    page.gauge_if(name, "Entries that are not in the bucket yet.", unarchived.map(|u| u.entries));
+    page.gauge_if(name, "Entries that are not in the bucket yet.", not_uploaded.map(|u| u.entries));
     let name = "netsy_primary_chunk_buffer_bytes";
-    page.gauge_if(name, "Bytes that are not in the bucket yet.", unarchived.map(|u| u.bytes));
+    page.gauge_if(name, "Bytes that are not in the bucket yet.", not_uploaded.map(|u| u.bytes));
     let name = "netsy_primary_chunk_buffer_age_seconds";
-    page.gauge_if(name, "Age of the oldest entry not in the bucket.", unarchived.map(|u| u.age.as_secs_f64()));
+    page.gauge_if(name, "Age of the oldest entry not in the bucket.", not_uploaded.map(|u| u.age.as_secs_f64()));
 }
 
 fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {

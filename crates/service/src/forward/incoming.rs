@@ -4,7 +4,7 @@ use super::confirmation;
 use crate::auth::certificate::{Certificate, permit};
 use crate::body::{Body, PREFIX_BYTES};
 use crate::context::{Connection, Origin, RequestContext};
-use crate::errors::{Cause, timed_out};
+use crate::errors::{StatusCause, timed_out};
 use crate::migration::preflight;
 use crate::request::Envelope;
 use crate::rpc::Rpc;
@@ -53,7 +53,7 @@ impl Forwarded for FromPeers {
 
             match outcome {
                 Ok(message) => ForwardReply::Answer(message),
-                Err(status) if Cause::of(&status) == Cause::NotPrimary => ForwardReply::NotRun(NotRun {
+                Err(status) if StatusCause::of(&status) == StatusCause::NotPrimary => ForwardReply::NotRun(NotRun {
                     reason: not_run::Reason::NotPrimary as i32,
                     primary: service.node.other_primary().map(|p| p.as_str().to_owned()).unwrap_or_default(),
                     term: service.node.term().0,

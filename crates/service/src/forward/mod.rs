@@ -12,7 +12,7 @@ use crate::Service;
 use crate::body::Body;
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{Cause, no_leader, server_stopped, status, timed_out};
+use crate::errors::{StatusCause, no_leader, server_stopped, status, timed_out};
 use crate::metrics::{RequestType, Timing};
 use crate::request::{Envelope, Request};
 use crate::rpc::Rpc;
@@ -102,7 +102,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             }
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
-                Err(status) if Cause::of(&status) == Cause::NotPrimary || is_transient(rpc, &status) => {
+                Err(status) if StatusCause::of(&status) == StatusCause::NotPrimary || is_transient(rpc, &status) => {
                     // This node may still appear to be Primary for a moment, so pause before the retry.
                     before = Some(service.node.identity().node_id.clone());
                 }
@@ -181,7 +181,7 @@ fn is_operator_rpc(rpc: Rpc) -> bool {
 /// The error when there is no Primary, with the cause if this node knows it, or else advice.
 fn no_primary(service: &Service) -> Status {
     let status = service.node.status();
-    let why = status.storage_missed.or(status.quorum_lost);
+    let why = status.bucket_missed.or(status.quorum_lost);
     let why = why.unwrap_or_else(|| "try another node, or wait until `netsy status` shows a Primary".to_owned());
     Status::new(Code::Unavailable, format!("netsy: this node knows of no Primary to handle the request: {why}"))
 }

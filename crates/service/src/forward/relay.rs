@@ -6,7 +6,7 @@ use crate::Service;
 use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{Cause, status, timed_out};
+use crate::errors::{StatusCause, status, timed_out};
 use crate::kv::encode::PIECE_BYTES;
 use crate::request::decode;
 use crate::rpc::Rpc;
@@ -76,7 +76,7 @@ pub(super) async fn forward_to_primary(
 
     let compacted = match &attempt {
         ForwardOutcome::Done(Ok(_)) => true,
-        ForwardOutcome::Done(Err(status)) => Cause::of(status) == Cause::Compacted,
+        ForwardOutcome::Done(Err(status)) => StatusCause::of(status) == StatusCause::Compacted,
         ForwardOutcome::Retry => false,
     };
     if compacted

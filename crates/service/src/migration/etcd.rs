@@ -2,7 +2,7 @@
 
 use super::connection::{Failure, Member, RESPONSE_TIMEOUT, Traffic};
 use super::error::{MigrationError, refuse};
-use crate::errors::Cause;
+use crate::errors::StatusCause;
 use crate::rpc::Rpc;
 use crate::status::Code;
 use netsy_api::etcdserverpb::alarm_request::AlarmAction;
@@ -132,7 +132,7 @@ impl Member {
 
     async fn is_compacted(&self, revision: i64) -> Result<bool, Failure> {
         match self.probe(revision, true).await {
-            Err(Failure::Status(status)) if Cause::of(&status) == Cause::Compacted => Ok(true),
+            Err(Failure::Status(status)) if StatusCause::of(&status) == StatusCause::Compacted => Ok(true),
             result => result.map(|_| false),
         }
     }

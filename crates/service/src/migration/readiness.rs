@@ -88,8 +88,8 @@ async fn check_bucket(node: &Node) -> Result<(), MigrationError> {
     let began = Instant::now();
     let unusable = |why| refuse(format!("netsy cannot use its bucket ({why}): see `netsy config check --live`"));
     loop {
-        if let Some(trouble) = node.overview().await.bucket.trouble {
-            return unusable(trouble);
+        if let Some(fault) = node.status_view().await.bucket.fault {
+            return unusable(fault);
         }
         let verdict = node.restorability().await;
         match verdict.state {

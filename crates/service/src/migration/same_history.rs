@@ -5,7 +5,7 @@
 
 use super::connection::{Failure, Member};
 use super::error::MigrationError;
-use crate::errors::Cause;
+use crate::errors::StatusCause;
 use crate::rpc::Rpc;
 use bytes::Bytes;
 use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -42,7 +42,7 @@ pub(super) async fn check_keys(node: &Node, member: &Member, own: Revision) -> R
     };
     let read = member.within(COUNT_TIMEOUT, member.forward::<RangeResponse>(Rpc::Range, request.clone()));
     let theirs = match read.await {
-        Err(Failure::Status(status)) if Cause::of(&status) == Cause::Compacted => {
+        Err(Failure::Status(status)) if StatusCause::of(&status) == StatusCause::Compacted => {
             return Err(MigrationError::Compacted);
         }
         outcome => outcome?,

@@ -21,7 +21,7 @@ pub(super) async fn warnings(node: &Node, record: &Migration) -> Vec<String> {
              set --auto-compaction-retention or compaction_interval on every node"
         ));
     }
-    if node.is_store_in_data_dir() {
+    if node.is_bucket_in_data_dir() {
         warnings.push(
             "netsy has no bucket outside its data directory, so losing that disk would lose every key: start again with \
              NETSY_STORAGE_URL or storage.bucket_name set"

@@ -1,7 +1,7 @@
 //! Checks that a source holds the running cluster's own past, so that a revert writes no other cluster's keys.
 
 use super::UndoPlan;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_api::operator::ClusterView;
 use netsy_backup::{Point, Result, Timeline};
 
@@ -10,8 +10,8 @@ use netsy_backup::{Point, Result, Timeline};
 pub enum IdentityMatch {
     Same,
     Different {
-        stored: ClusterUid,
-        running: ClusterUid,
+        stored: ClusterIdentity,
+        running: ClusterIdentity,
     },
     /// The source or the cluster has no identity, so [`shares_database`] decides.
     DependsOnDatabases,
@@ -22,7 +22,7 @@ pub enum IdentityMatch {
 impl IdentityMatch {
     /// Compares the identities (R13) of a bucket or backup and of the running cluster. If either lacks one, the IDs
     /// of the nodes' local databases can decide instead, provided that the source records any.
-    pub fn of(source: &Timeline, running: Option<ClusterUid>) -> Self {
+    pub fn of(source: &Timeline, running: Option<ClusterIdentity>) -> Self {
         match (source.cluster_uid(), running) {
             (Some(stored), Some(running)) if stored == running => Self::Same,
             (Some(stored), Some(running)) => Self::Different { stored, running },

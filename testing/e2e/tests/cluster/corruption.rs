@@ -2,7 +2,7 @@
 //!
 //! `NETSY_CORRUPTIONS` sets the number of cases. `NETSY_SEED` repeats their choices, though not their timing.
 
-use crate::cluster::archive::files;
+use crate::cluster::repair::files;
 use bytes::Bytes;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};

@@ -1,7 +1,7 @@
 //! When a node with a damaged database rebuilds itself, and when it refuses to.
 
-use crate::cluster::archive::{files, status};
 use crate::cluster::metrics::until;
+use crate::cluster::repair::{files, status};
 use netsy_api::etcdserverpb::HashRequest;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{Server, eventually, netsy_only};

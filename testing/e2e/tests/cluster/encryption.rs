@@ -1,6 +1,6 @@
 //! Client-side encryption on real nodes, with key files.
 
-use crate::cluster::archive::files;
+use crate::cluster::repair::files;
 use netsy_api::etcdserverpb::AuthUserAddRequest;
 use netsy_clients::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;

@@ -1,7 +1,7 @@
 //! What would grow until it stops a cluster: compacted rows during a bucket outage, history, and superseded records.
 
-use crate::cluster::archive::files;
 use crate::cluster::metrics::{scrape, until};
+use crate::cluster::repair::files;
 use netsy_api::authpb::Permission;
 use netsy_api::etcdserverpb as pb;
 use netsy_clients::auth_client::AuthClient;

@@ -1,7 +1,6 @@
 //! Clusters of real processes, and what operators do with them.
 
 mod all_clear;
-pub(crate) mod archive;
 pub(crate) mod auth;
 mod backup;
 mod bootstrap;
@@ -27,6 +26,7 @@ mod quotas;
 mod reads;
 pub(crate) mod recover;
 mod renamed;
+pub(crate) mod repair;
 mod start_files;
 mod status;
 mod tls;

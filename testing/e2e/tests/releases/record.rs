@@ -3,8 +3,8 @@
 use super::ALL;
 use super::archive::{Archive, KEY_FILE, LAST_STATE, MEMBERS, RELEASES, Setup, UPLOADED_STATE, released_binary, tar};
 use super::state::{COMPACTED, ROOT_PASSWORD, State, members, root};
-use crate::cluster::archive::files;
 use crate::cluster::auth::user::User;
+use crate::cluster::repair::files;
 use netsy_api::authpb::permission::Type;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::nodes::{Nodes, voters_in};

@@ -215,7 +215,7 @@ impl Bench {
             match command {
                 Command::Local { seq, .. } if self.hold_disk => self.held.push(seq),
                 Command::Local { seq, .. } => self.engine.step(self.now, Event::LocalDone(seq)),
-                Command::Store { call, what } => self.respond(call, what),
+                Command::Bucket { call, what } => self.respond(call, what),
                 Command::StartUploads { term, after, .. } => {
                     self.log_end = ChunkMeta { seq: after, term, ..self.log_end }
                 }
@@ -475,14 +475,14 @@ pub(crate) fn election_with(
     for n in [2, 3] {
         let incarnation = process(n).incarnation;
         let query = query.expect("asked");
-        bench.message(n, Message::Hears { query, incarnation, hears: false, primary_store_age: None });
+        bench.message(n, Message::Hears { query, incarnation, hears: false, primary_bucket_age: None });
     }
     let id = sent(&bench, |m| if let Message::PromiseAsk { election, .. } = m { Some(*election) } else { None });
     for (n, end) in promises {
         let (term, process) = (Term(6), process(*n));
         let election = id.expect("an election began");
-        let (end, stopping, store_age, building) = (*end, false, Some(1), false);
-        bench.message(*n, Message::Promised { election, term, process, end, stopping, store_age, building });
+        let (end, stopping, bucket_age, building) = (*end, false, Some(1), false);
+        bench.message(*n, Message::Promised { election, term, process, end, stopping, bucket_age, building });
     }
     bench.advance(100);
     bench

@@ -1,10 +1,11 @@
 //! R15 to R18: elections by the voters.
 
-use crate::rules::bench::{Bench, boot, holds, manifest, node, process, run, start, welcome};
+use crate::rules::bench::{Bench, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
 use netsy_protocol::boot::Boot;
 use netsy_protocol::command::{BucketCall, Command, Note, Report};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
+use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::message::{Message, NodeReport, PeerMessage, PrimaryHeartbeat, ToReplica};
@@ -111,7 +112,7 @@ fn elected(mutant: Option<Mutant>) -> Bench {
         process: process(2),
         end,
         stopping: false,
-        store_age: None,
+        bucket_age: None,
         building: false,
     };
     bench.message(2, promised);
@@ -345,7 +346,7 @@ fn an_old_copy_of_the_bucket_stops_uploads_but_not_service() {
     });
     bench.advance(2_000);
     let writes = |command: &Command| {
-        matches!(command, Command::Store { what: BucketCall::SwapManifest { .. } | BucketCall::CreateSeal { .. }, .. })
+        matches!(command, Command::Bucket { what: BucketCall::SwapManifest { .. } | BucketCall::CreateSeal { .. }, .. })
     };
     assert!(bench.leads() && !bench.seen.iter().any(writes));
 }
@@ -383,7 +384,7 @@ fn elections_for_learner(mut bench: Bench) -> Vec<Term> {
             end: run(1, 10),
             leads: None,
             hears: None,
-            store_age: Some(0),
+            bucket_age: Some(0),
             stopping: false,
         };
         bench.message(3, Message::Report(report));
@@ -500,7 +501,7 @@ fn the_elector_reads_the_manifest_before_it_replaces_a_primary_that_the_voters_h
             bench.manifest = Manifest { config_version: 11, nonce: Nonce(8), ..manifest(5, 2, &[0, 1, 2], -1) };
         }
         bench.handle(Event::PeerDown(node(1)));
-        bench.message(2, Message::Hears { query: 1, incarnation, hears: false, primary_store_age: None });
+        bench.message(2, Message::Hears { query: 1, incarnation, hears: false, primary_bucket_age: None });
         bench.advance(100);
         assert_eq!(bench.election_terms(), expected, "announced: {is_announced}");
     }
@@ -549,7 +550,7 @@ fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_out
     bench.handle(welcome(stream, 10, run(1, 10), 10));
     bench.advance(300);
     assert!(bench.engine.status(bench.now).primary_ready && !has_left(&bench));
-    let beat = PrimaryHeartbeat { term: Term(5), store_age: None, ..bench.engine.beat(stream) };
+    let beat = PrimaryHeartbeat { term: Term(5), bucket_age: None, ..bench.engine.beat(stream) };
     bench.handle(Event::FromPrimary { stream, frame: ToReplica::Beat(beat) });
     bench.advance(50);
     assert!(has_left(&bench));

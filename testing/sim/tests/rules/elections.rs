@@ -64,7 +64,7 @@ fn no_election_starts_while_the_bucket_is_read_only() {
         let query = query.expect("the others are asked");
         for n in [2, 3] {
             let incarnation = process(n).incarnation;
-            bench.message(n, Message::Hears { query, incarnation, hears: false, primary_store_age: None });
+            bench.message(n, Message::Hears { query, incarnation, hears: false, primary_bucket_age: None });
         }
         bench.advance(2_000);
         let asks =
@@ -85,7 +85,7 @@ fn an_elector_that_cannot_renew_its_lock_leaves_it_to_others() {
     assert!(!bench.engine.status(bench.now).is_elector);
     let before = bench.seen.len();
     bench.advance(3_000);
-    let swaps = |c: &&Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
+    let swaps = |c: &&Command| matches!(c, Command::Bucket { what: BucketCall::SwapLock { .. }, .. });
     assert!((1..12).contains(&bench.seen[before..].iter().filter(swaps).count()), "it tries, with pauses");
     bench.read_only = false;
     bench.advance(500);
@@ -126,7 +126,7 @@ fn a_primary_that_enough_voters_hear_stays() {
         });
         for n in [2, 3] {
             let (incarnation, query) = (process(n).incarnation, query.expect("asked"));
-            bench.message(n, Message::Hears { query, incarnation, hears: true, primary_store_age: Some(5) });
+            bench.message(n, Message::Hears { query, incarnation, hears: true, primary_bucket_age: Some(5) });
         }
         let asked = bench
             .seen
@@ -143,7 +143,7 @@ fn elections_began(bench: &Bench) -> bool {
 #[test]
 fn a_bucket_outage_for_all_nodes_deposes_no_primary() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
-    let wish = Message::HandOver { term: Term(5), to: None, reason: TransferReason::StoreUnreachable };
+    let wish = Message::HandOver { term: Term(5), to: None, reason: TransferReason::BucketUnreachable };
     bench.advance(100);
     bench.bucket_down = true;
     // Long enough for a renewal of the lock to fail.
@@ -178,7 +178,7 @@ fn a_query_to_a_slow_voter_is_retried() {
     let lost = |c: &Command| matches!(c, Command::Report(netsy_protocol::command::Report::QuorumLost { .. }));
     assert!(!bench.seen.iter().any(lost), "it had no time yet");
     let incarnation = process(2).incarnation;
-    bench.message(2, Message::Hears { query: first, incarnation, hears: false, primary_store_age: None });
+    bench.message(2, Message::Hears { query: first, incarnation, hears: false, primary_bucket_age: None });
     assert!(elections_began(&bench));
 }
 
@@ -276,6 +276,6 @@ fn nodes_that_stopped_before_the_elector_was_lost_are_not_waited_for() {
         }
         bench.advance(100);
     }
-    let takes = |c: &Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
+    let takes = |c: &Command| matches!(c, Command::Bucket { what: BucketCall::SwapLock { .. }, .. });
     assert!(bench.seen.iter().any(takes), "a majority of the others would never answer");
 }

@@ -1,7 +1,8 @@
 //! R9 (iii): read leases, used when an election needs no promises.
 
-use crate::rules::bench::{Bench, boot, election_with, holds, manifest, process, run, start};
+use crate::rules::bench::{Bench, election_with, holds, manifest, process, run, start};
 use netsy_api::ids::{Session, Term};
+use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::mutant::Mutant;

@@ -181,8 +181,8 @@ fn promises_of_another_incarnation_do_not_count() {
         });
         let (election, term) = (asked.expect("an election began"), Term(6));
         let process = ProcessId { incarnation: Incarnation(77), ..process(3) };
-        let (end, stopping, store_age, building) = (run(0, 0), false, Some(1), false);
-        bench.message(3, Message::Promised { election, term, process, end, stopping, store_age, building });
+        let (end, stopping, bucket_age, building) = (run(0, 0), false, Some(1), false);
+        bench.message(3, Message::Promised { election, term, process, end, stopping, bucket_age, building });
         bench.advance(100);
         bench.swaps.is_empty()
     });

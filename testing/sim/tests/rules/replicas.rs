@@ -146,7 +146,7 @@ fn a_replica_that_cannot_write_snapshots_declines_them() {
         let beat = PrimaryHeartbeat {
             term: Term(5),
             commit: LogIndex(10),
-            store_age: Some(0),
+            bucket_age: Some(0),
             watch_floor: None,
             snapshots: true,
         };
@@ -207,7 +207,7 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
     assert!(last(&bench).1);
     bench.handle(Event::FromPrimary { stream, frame: ToReplica::LoadObjectLog });
     bench.advance(100);
-    assert!(bench.seen.iter().any(|c| matches!(c, Command::Store { what: BucketCall::LoadLog, .. })));
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Bucket { what: BucketCall::LoadLog, .. })));
     let (again, may_load) = last(&bench);
     assert!(again != stream && !may_load, "once: or it would never follow a Primary that writes faster than it reads");
     bench.handle(welcome(again, 10, run(1, 10), 10));

@@ -38,7 +38,7 @@ fn a_primary_steps_down_for_a_later_term_without_reading_the_manifest() {
 fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
     let heard = |n: u8| {
         let leads = (n == 1).then_some((Term(5), true));
-        Message::Report(NodeReport { leads, store_age: Some(0), ..report(n) })
+        Message::Report(NodeReport { leads, bucket_age: Some(0), ..report(n) })
     };
     for slept in [5_000, 200_000] {
         let voters = manifest(5, 1, &[0, 1, 2], -1);
@@ -64,7 +64,7 @@ fn a_returning_learner_is_not_deregistered_before_it_reports() {
     let proceed = |bench: &mut Bench, halves: usize| {
         for _ in 0..halves {
             let leads = Some((Term(5), true));
-            bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
+            bench.message(1, Message::Report(NodeReport { leads, bucket_age: Some(0), ..report(1) }));
             bench.advance(500);
         }
     };
@@ -108,7 +108,7 @@ fn a_node_that_is_not_known_is_looked_up_at_once() {
         bench.handle(event);
         bench.advance(100);
         let new = &bench.seen[before..];
-        new.iter().filter(|c| matches!(c, Command::Store { what: BucketCall::ListNodes, .. })).count()
+        new.iter().filter(|c| matches!(c, Command::Bucket { what: BucketCall::ListNodes, .. })).count()
     };
     assert_eq!(lists(Event::PeerUp(node(1))), 0, "known");
     assert_eq!(lists(Event::PeerUp(node(7))), 1);

@@ -135,7 +135,7 @@ pub fn report(n: u8) -> NodeReport {
         end: run(1, 10),
         leads: None,
         hears: None,
-        store_age: None,
+        bucket_age: None,
         stopping: false,
     }
 }
@@ -150,7 +150,7 @@ fn a_new_node_is_elected_while_the_last_primary_drains_its_requests() {
         let mut bench = Bench::with(last, &[(1, 10)], 10, None, |bench| bench.elector = true);
         for _ in 0..20 {
             let leads = Some((Term(5), true));
-            let report = NodeReport { leads, store_age: Some(0), stopping: has_left, ..report(1) };
+            let report = NodeReport { leads, bucket_age: Some(0), stopping: has_left, ..report(1) };
             bench.message(1, Message::Report(report));
             bench.advance(100);
         }
@@ -174,7 +174,7 @@ fn stopping_elector() -> Bench {
     let proceed = |bench: &mut Bench| {
         for _ in 0..5 {
             let leads = Some((Term(5), true));
-            bench.message(1, Message::Report(NodeReport { leads, store_age: Some(0), ..report(1) }));
+            bench.message(1, Message::Report(NodeReport { leads, bucket_age: Some(0), ..report(1) }));
             bench.advance(100);
         }
     };
@@ -200,8 +200,8 @@ fn a_stopping_elector_completes_its_election() {
     assert!(!ended(&bench), "n1 and n2 may have promised");
     for n in [1, 2] {
         let (term, process, end) = (Term(6), process(n), run(1, 10));
-        let (stopping, store_age, building) = (n == 1, Some(0), false);
-        bench.message(n, Message::Promised { election, term, process, end, stopping, store_age, building });
+        let (stopping, bucket_age, building) = (n == 1, Some(0), false);
+        bench.message(n, Message::Promised { election, term, process, end, stopping, bucket_age, building });
     }
     assert_eq!(bench.manifest.primary, process(2));
     bench.advance(300);
@@ -222,6 +222,6 @@ fn an_elector_that_cannot_be_marked_as_stopped_leaves_its_lock_to_others() {
             .iter()
             .any(|c| matches!(c, Command::Send { message: PeerMessage::Core(Message::ElectorResigns { .. }), .. }))
     );
-    let renews = |c: &Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
+    let renews = |c: &Command| matches!(c, Command::Bucket { what: BucketCall::SwapLock { .. }, .. });
     assert!(!after.iter().any(renews), "nobody else could take it");
 }

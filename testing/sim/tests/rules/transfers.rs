@@ -6,7 +6,7 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Term};
 use netsy_protocol::command::{Command, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{BucketResult, Event, StreamId};
-use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, TransferReason};
+use netsy_protocol::message::{Message, NodeReport, PeerMessage, ReplicaHeartbeat, ToPrimary, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::rejection::Rejection;
 
@@ -189,7 +189,7 @@ fn a_requested_transfer_does_not_promote_a_learner() {
 pub fn requests_transfer(bench: &Bench) -> bool {
     bench.seen.iter().any(|c| {
         matches!(c, Command::Send { message: PeerMessage::Core(Message::HandOver { reason, .. }), .. }
-            if *reason == TransferReason::StoreUnreachable)
+            if *reason == TransferReason::BucketUnreachable)
     })
 }
 
@@ -245,7 +245,7 @@ fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too()
     assert!(bench.append(11));
     let replaced = (0..150).any(|_| {
         bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
-        bench.message(1, Message::Report(NodeReport { store_age: Some(0), ..report(1) }));
+        bench.message(1, Message::Report(NodeReport { bucket_age: Some(0), ..report(1) }));
         bench.advance(100);
         bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })))
     });
@@ -263,7 +263,7 @@ fn a_primary_without_the_bucket_is_not_replaced_while_it_is_read_only() {
             bench.advance(100);
         }
         let before = bench.seen.len();
-        bench.message(1, Message::HandOver { term: Term(5), to: None, reason: TransferReason::StoreUnreachable });
+        bench.message(1, Message::HandOver { term: Term(5), to: None, reason: TransferReason::BucketUnreachable });
         let elects = |c: &Command| matches!(c, Command::Report(Report::ElectionBegan { .. }));
         assert_eq!(bench.seen[before..].iter().any(elects), !read_only);
     }

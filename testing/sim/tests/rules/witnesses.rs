@@ -1,11 +1,10 @@
 //! R11: voters that start without the bucket.
 
-use crate::rules::bench::{
-    Bench, boot, election, holds, manifest, node, primary, process, replica, run, start, welcome,
-};
+use crate::rules::bench::{Bench, election, holds, manifest, node, primary, process, replica, run, start, welcome};
 use netsy_api::ids::{LogIndex, Session, Term};
 use netsy_protocol::boot::Boot;
 use netsy_protocol::command::{Command, Note};
+use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{Event, StreamId};
 use netsy_protocol::message::{Message, PeerMessage, ToPrimary};
 use netsy_protocol::mutant::Mutant;
@@ -162,7 +161,7 @@ fn an_election_ignores_a_promise_without_the_newest_stamp() {
         let promise = |n: u8, stamps: Vec<Stamp>| {
             let (election, term, process, end) = (election.expect("an election"), Term(6), process(n), run(1, 10));
             let promised =
-                Message::Promised { election, term, process, end, stopping: false, store_age: None, building: false };
+                Message::Promised { election, term, process, end, stopping: false, bucket_age: None, building: false };
             WitnessMessage::Promised(Box::new(promised), stamps)
         };
         bench.witness(2, promise(2, vec![stamp(2, 1)]));

@@ -15,7 +15,7 @@ use crate::control::member::Membership;
 use crate::control::process::{Endpoint, Place, Process, WrappingKeys};
 use crate::control::reach::LogReach;
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ClusterUid, Incarnation, Nonce, Term, UnixMillis};
+use netsy_api::ids::{ClusterIdentity, Incarnation, Nonce, Term, UnixMillis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -23,7 +23,7 @@ use std::marker::PhantomData;
 
 // Of `cluster.json`.
 pub(crate) const FEATURE_LEVEL: Field<u32> = Field::new("feature_level");
-pub(crate) const CLUSTER_UID: Field<ClusterUid> = Field::new("cluster_uid");
+pub(crate) const CLUSTER_UID: Field<ClusterIdentity> = Field::new("cluster_uid");
 pub(crate) const ELECTIONS: Field<String> = Field::new("elections");
 pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
 pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");

@@ -1,6 +1,6 @@
 //! Chooses a restored cluster's `quorum`, `copies_min` and `elections`.
 
-use crate::config::{Loaded, Source};
+use crate::config::{Loaded, SettingSource};
 use netsy_bucket::control::replication::Replication;
 use netsy_node::Elections;
 
@@ -14,7 +14,8 @@ pub struct Wanted {
 
 impl Wanted {
     pub fn of(target: &Loaded) -> Self {
-        let states = |key: &str| target.effective.iter().any(|line| line.key == key && line.source != Source::Default);
+        let states =
+            |key: &str| target.effective.iter().any(|line| line.key == key && line.source != SettingSource::Default);
         let own = Replication {
             quorum: target.config.quorum,
             copies_min: target.config.copies_min as u32,

@@ -7,7 +7,7 @@ use super::member::Member;
 use super::settings::Settings;
 use crate::command::cluster_args::{ClusterArgs, as_url};
 use crate::config::sources::Overlap;
-use crate::config::{ClusterConfig, Effective, Source, document, in_file, values};
+use crate::config::{ClusterConfig, Effective, SettingSource, document, in_file, values};
 use crate::input;
 use anyhow::{Context, bail, ensure};
 use netsy_localdb::LocalDb;
@@ -85,26 +85,30 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
     let mut lines = cluster.before_flags.clone();
     for line in &mut lines {
         // The URL and etcd's defaults were merged into the file's settings.
-        if line.source == Source::File && file.pointer(&format!("/{}", line.key.replace('.', "/"))).is_none() {
+        if line.source == SettingSource::File && file.pointer(&format!("/{}", line.key.replace('.', "/"))).is_none() {
             line.source = match line.key.as_str() {
-                "cluster_id" if flags.is_set("initial-cluster-token") => Source::Variable("--initial-cluster-token"),
-                key if key.starts_with("storage.") && !cluster.uses_local_store => {
-                    Source::Variable("NETSY_STORAGE_URL")
+                "cluster_id" if flags.is_set("initial-cluster-token") => {
+                    SettingSource::Variable("--initial-cluster-token")
                 }
-                _ => Source::Default,
+                key if key.starts_with("storage.") && !cluster.uses_local_store => {
+                    SettingSource::Variable("NETSY_STORAGE_URL")
+                }
+                _ => SettingSource::Default,
             };
         }
 
         let Some((value, set_by)) = after_flags(&cluster.config, &line.key) else { continue };
         match set_by.iter().copied().find(|flag| flags.is_set(flag.trim_start_matches('-'))) {
-            Some(flag) if value != line.value || line.source == Source::Default => line.source = Source::Variable(flag),
+            Some(flag) if value != line.value || line.source == SettingSource::Default => {
+                line.source = SettingSource::Variable(flag)
+            }
             _ => {}
         }
         line.value = value;
     }
 
     if let Some(revisions) = cluster.revisions_kept {
-        let source = Source::Variable("--auto-compaction-retention");
+        let source = SettingSource::Variable("--auto-compaction-retention");
         lines.push(Effective { key: "revisions kept by compaction".to_owned(), value: revisions.to_string(), source });
     }
     Ok(lines)
@@ -150,13 +154,13 @@ mod tests {
         let cluster = Cluster::new(&flags, &Member::new(&flags).expect("valid"), &sources, &mut vec![]).expect("valid");
         let lines = effective(&flags, &sources, &cluster).expect("valid");
         for (key, value, source) in [
-            ("limits.db_bytes_max", "\"2 GiB\"", Source::Default),
-            ("replication.elections", "\"voters\"", Source::Default),
-            ("drain_timeout", "\"5s\"", Source::Default),
-            ("snapshot.retention", "\"2h\"", Source::File),
-            ("storage.bucket_name", "\"bucket\"", Source::Variable("NETSY_STORAGE_URL")),
-            ("limits.txn_ops_max", "9", Source::Variable("--max-txn-ops")),
-            ("compaction_retention", "\"30m\"", Source::Variable("--auto-compaction-retention")),
+            ("limits.db_bytes_max", "\"2 GiB\"", SettingSource::Default),
+            ("replication.elections", "\"voters\"", SettingSource::Default),
+            ("drain_timeout", "\"5s\"", SettingSource::Default),
+            ("snapshot.retention", "\"2h\"", SettingSource::File),
+            ("storage.bucket_name", "\"bucket\"", SettingSource::Variable("NETSY_STORAGE_URL")),
+            ("limits.txn_ops_max", "9", SettingSource::Variable("--max-txn-ops")),
+            ("compaction_retention", "\"30m\"", SettingSource::Variable("--auto-compaction-retention")),
         ] {
             let line = lines.iter().find(|line| line.key == key).expect(key);
             assert_eq!((line.value.as_str(), line.source), (value, source), "{key}");

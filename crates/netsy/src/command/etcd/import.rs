@@ -31,7 +31,7 @@ impl Import<'_> {
             data_dir: &member.data_dir,
             wal_dir: member.wal_dir.as_deref(),
             buckets,
-            is_store_shared: !cluster.uses_local_store,
+            is_bucket_shared: !cluster.uses_local_store,
             keys: &cluster.config.encryption,
             cluster_id: &cluster.config.cluster_id,
             quorum: cluster.config.quorum,

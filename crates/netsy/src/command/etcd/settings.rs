@@ -12,7 +12,7 @@ use crate::command::run_node;
 use crate::input;
 use crate::logs::LogArgs;
 use anyhow::anyhow;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_server::{Endpoints, Options};
 
@@ -27,7 +27,7 @@ pub struct Settings {
     pub endpoints: Endpoints,
     pub options: Options,
     pub feature_level_max: FeatureLevel,
-    pub resume_cluster: Option<ClusterUid>,
+    pub resume_cluster: Option<ClusterIdentity>,
     /// `NETSY_PEERS`.
     pub peers: Vec<String>,
     pub log: LogArgs,
@@ -82,7 +82,7 @@ impl Settings {
     }
 }
 
-fn resume_cluster() -> anyhow::Result<Option<ClusterUid>> {
+fn resume_cluster() -> anyhow::Result<Option<ClusterIdentity>> {
     let Ok(text) = std::env::var("NETSY_RESUME_CLUSTER") else { return Ok(None) };
     let identity = run_node::cluster_uid(&text).map_err(|e| anyhow!("NETSY_RESUME_CLUSTER: {e}"))?;
     Ok(Some(identity))

@@ -1,7 +1,7 @@
 //! The calls of `netsy_undo`, over a connection to a node.
 
 use crate::command::node_client::NodeArgs;
-use crate::command::node_connection::{CallError, Cause, Connected};
+use crate::command::node_connection::{CallCause, CallError, Connected};
 use crate::command::status::fetch_json;
 use crate::command::usage;
 use netsy_api::etcdserverpb::{
@@ -77,9 +77,9 @@ impl Cluster for Connection<'_> {
 }
 
 fn classify(error: anyhow::Error) -> ClusterError {
-    match Cause::of(&error) {
-        Cause::RequestTooLarge => ClusterError::TooLarge(error.into()),
-        Cause::NoSpace => ClusterError::NoSpace(error.into()),
+    match CallCause::of(&error) {
+        CallCause::RequestTooLarge => ClusterError::TooLarge(error.into()),
+        CallCause::NoSpace => ClusterError::NoSpace(error.into()),
         _ if error.downcast_ref().is_some_and(CallError::is_about_request) => ClusterError::Refused(error.into()),
         _ => ClusterError::Other(error.into()),
     }

@@ -4,7 +4,7 @@ use crate::command::node_connection::Connected;
 use crate::command::output::text;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_api::operator::{ClusterRequest, ClusterView};
 use netsy_backup::Timeline;
 use netsy_undo::{IdentityMatch, OtherHistory, UndoPlan, shares_database};
@@ -38,7 +38,7 @@ pub async fn check_identity(source: &Timeline, node: &Connected) -> anyhow::Resu
 }
 
 /// `None` from a port that serves only gRPC.
-pub async fn running_identity(node: &Connected) -> anyhow::Result<Option<ClusterUid>> {
+pub async fn running_identity(node: &Connected) -> anyhow::Result<Option<ClusterIdentity>> {
     let context = || format!("reading /status of {}", node.endpoint);
     let response = tokio::time::timeout(STATUS_TIMEOUT, node.get("/status")).await.with_context(context)?;
     let status: serde_json::Value = serde_json::from_slice(&response.with_context(context)?.1).unwrap_or_default();

@@ -35,8 +35,8 @@ async fn strengthen_repeatedly(registry: &Registry, driver: &Driver) {
         }
 
         let request = OperatorRequest::SetCluster { quorum: Some(quorum), copies_min: Some(copies_min) };
-        let is_settled = || (*registry.required_durability().borrow() != Some(wanted)).then_some(());
-        let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT, driver.operate(request, is_settled)).await;
+        let is_replaced = || (*registry.required_durability().borrow() != Some(wanted)).then_some(());
+        let outcome = tokio::time::timeout(ATTEMPT_TIMEOUT, driver.operate(request, is_replaced)).await;
         if outcome != Ok(Ok(())) {
             tracing::debug!(?outcome, "could not raise the cluster's durability; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;

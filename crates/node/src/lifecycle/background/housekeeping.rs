@@ -11,7 +11,7 @@ use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::log::progress::save_progress;
-use crate::telemetry::conditions::{Finding, Kind};
+use crate::telemetry::conditions::{Kind, Occurrence};
 use crate::write::LogThread;
 use netsy_api::ids::LogIndex;
 use netsy_protocol::quorum::Voter;
@@ -59,7 +59,7 @@ pub(crate) async fn measure_sizes(node: Node) {
 
         let failure =
             measured.err().map(|error| format!("a full disk may go unnoticed, because its size is unknown: {error}"));
-        conditions.set(Kind::DiskUnmeasured, failure.map(|message| Finding::new("data directory", message)));
+        conditions.set(Kind::DiskUnmeasured, failure.map(|message| Occurrence::new("data directory", message)));
 
         tokio::time::sleep(SIZE_INTERVAL).await;
     }

@@ -9,7 +9,7 @@ use crate::error::StartError;
 use crate::lifecycle::settings::{NextStart, SettingsError};
 use crate::refill::moves;
 use crate::refusal::StartFailure;
-use crate::telemetry::conditions::Finding;
+use crate::telemetry::conditions::Occurrence;
 use netsy_api::ids::NodeId;
 use netsy_bucket::encryption::KeySettings;
 use netsy_objects::BucketError;
@@ -40,34 +40,34 @@ enum Mismatch {
 }
 
 /// Why this node could not come back with the settings that were `read`.
-pub(super) async fn obstacle(node: &Components, read: Result<NextStart, SettingsError>) -> Option<Finding> {
-    let finding = |subject: &str, message: &str, error: String| Finding {
+pub(super) async fn obstacle(node: &Components, read: Result<NextStart, SettingsError>) -> Option<Occurrence> {
+    let occurrence = |subject: &str, message: &str, error: String| Occurrence {
         // The error may quote a file.
         private_error: Some(error),
         blocks_restart_of: vec![node.config.node_id.clone()],
-        ..Finding::new(subject, message)
+        ..Occurrence::new(subject, message)
     };
 
     let next_start = match read {
         Ok(next_start) => next_start,
         Err(error) => {
-            return Some(finding("settings", UNUSABLE, error.to_string()));
+            return Some(occurrence("settings", UNUSABLE, error.to_string()));
         }
     };
 
     if let Err(error) = check_bucket(node, &next_start) {
-        return Some(finding("settings", UNUSABLE, error.to_string()));
+        return Some(occurrence("settings", UNUSABLE, error.to_string()));
     }
 
     if let Err(error) = check_identity(node, &next_start).await {
         let message = "a restart would fail, because the settings now name another cluster or member";
-        return Some(finding("identity", message, error.to_string()));
+        return Some(occurrence("identity", message, error.to_string()));
     }
 
     let error = check_keys(node, &next_start.keys).await.err()?;
     let message = "a restart would fail, because the wrapping keys or encryption settings do not fit the cluster (a node \
                    notices `netsy keys rewrap` within a minute)";
-    Some(finding("wrapping keys", message, error.to_string()))
+    Some(occurrence("wrapping keys", message, error.to_string()))
 }
 
 /// The settings may name another bucket only if the cluster has moved there (R31).

@@ -10,7 +10,7 @@ use crate::cluster::peer_call::PeerCall;
 use crate::host::blocking;
 use crate::host::clock::unix_millis;
 use crate::lifecycle::settings::{NextStart, SettingsError, StartFiles};
-use crate::telemetry::conditions::{Finding, Kind};
+use crate::telemetry::conditions::{Kind, Occurrence};
 use bytes::Bytes;
 use futures::future::{join_all, select_ok};
 use netsy_api::ids::NodeId;
@@ -61,7 +61,8 @@ async fn check_files(node: &Components, files: &StartFiles) -> bool {
         None => None,
     };
 
-    node.driver.set_unusable_certificate(read.unusable_certificates.first().map(|finding| finding.subject.clone()));
+    node.driver
+        .set_unusable_certificate(read.unusable_certificates.first().map(|occurrence| occurrence.subject.clone()));
     node.conditions.set(Kind::SettingsUnusable, settings);
     node.conditions.set(Kind::CertificateUnusable, read.unusable_certificates);
     node.conditions.set(Kind::CertificateExpiring, read.expiring_certificates);
@@ -71,8 +72,8 @@ async fn check_files(node: &Components, files: &StartFiles) -> bool {
 struct ReadFiles {
     /// `None` if the settings cannot be read again.
     settings: Option<Result<NextStart, SettingsError>>,
-    unusable_certificates: Vec<Finding>,
-    expiring_certificates: Vec<Finding>,
+    unusable_certificates: Vec<Occurrence>,
+    expiring_certificates: Vec<Occurrence>,
 }
 
 /// Blocks.
@@ -90,21 +91,21 @@ fn read_files(mut files: StartFiles, me: &NodeId) -> ReadFiles {
     ReadFiles { settings, unusable_certificates, expiring_certificates: expiring(&files) }
 }
 
-fn unusable_certificates(files: &StartFiles, me: &NodeId) -> Vec<Finding> {
+fn unusable_certificates(files: &StartFiles, me: &NodeId) -> Vec<Occurrence> {
     let errors = files.certificates.iter().filter_map(|certificates| certificates.check().err());
-    let findings = errors.map(|error| Finding {
+    let occurrences = errors.map(|error| Occurrence {
         subject: error.path.display().to_string(),
         message: format!("the node could not serve after a restart: {error}"),
         private_error: None,
         blocks_restart_of: vec![me.clone()],
     });
-    findings.collect()
+    occurrences.collect()
 }
 
-fn expiring(files: &StartFiles) -> Vec<Finding> {
+fn expiring(files: &StartFiles) -> Vec<Occurrence> {
     let now = unix_millis().0 / 1000;
     let warnings = files.certificates.iter().flat_map(|certificates| certificates.warnings(now));
-    warnings.map(|warning| Finding::new(warning.path.display().to_string(), warning.message)).collect()
+    warnings.map(|warning| Occurrence::new(warning.path.display().to_string(), warning.message)).collect()
 }
 
 /// What a new connection between this node and a connected peer depends on.
@@ -150,12 +151,12 @@ async fn check_peers(node: &Components) {
         let name = &peer.node_id;
         match result {
             Reconnection::Direct => {}
-            Reconnection::OnlyByPeer(error) => not_dialable.push(Finding {
+            Reconnection::OnlyByPeer(error) => not_dialable.push(Occurrence {
                 subject: name.to_string(),
                 message: format!("{name} can dial this node, but this node cannot dial it: {error}"),
-                ..Finding::default()
+                ..Occurrence::default()
             }),
-            Reconnection::Impossible(error) => not_reconnectable.push(Finding {
+            Reconnection::Impossible(error) => not_reconnectable.push(Occurrence {
                 subject: name.to_string(),
                 message: format!("{name} is connected, but a new connection to it fails: {error}"),
                 private_error: None,
@@ -239,10 +240,10 @@ async fn check_peer_list(node: &Components, urls: &[String]) {
         match result {
             Ok(found) if found.node_id == node.config.node_id => {}
             Ok(_) => leads_to_a_peer = true,
-            Err(error) => dead_entries.push(Finding {
+            Err(error) => dead_entries.push(Occurrence {
                 subject: url.clone(),
                 message: format!("the entry {url} of NETSY_PEERS leads to no node of this cluster: {error}"),
-                ..Finding::default()
+                ..Occurrence::default()
             }),
         }
     }
@@ -250,13 +251,13 @@ async fn check_peer_list(node: &Components, urls: &[String]) {
 
     let has_peer_throughout = connected.iter().any(|peer| is_still_connected(node, peer));
     let misses_running_peers = !urls.is_empty() && !leads_to_a_peer && has_peer_throughout;
-    let finding = misses_running_peers.then(|| Finding {
+    let occurrence = misses_running_peers.then(|| Occurrence {
         subject: "NETSY_PEERS".to_owned(),
         message: "no entry of NETSY_PEERS leads to a peer, so only the bucket can tell this node where its peers are"
             .to_owned(),
-        ..Finding::default()
+        ..Occurrence::default()
     });
-    node.conditions.set(Kind::PeerListDead, finding);
+    node.conditions.set(Kind::PeerListDead, occurrence);
 }
 
 /// On the Primary, finds the etcd-mode members that neither run nor vote. The status reports missing voters itself.
@@ -277,10 +278,10 @@ fn check_members(node: &Node) {
 
     let mut members = node.members_of(&registry.members());
     members.retain(|member| !running_or_voting.contains(&member.id));
-    let findings = members.iter().map(|member| Finding {
+    let occurrences = members.iter().map(|member| Occurrence {
         subject: format!("{:x}", member.id),
         message: format!("member {:x} at {} is listed, but does not run", member.id, member.peer_urls.join(",")),
-        ..Finding::default()
+        ..Occurrence::default()
     });
-    conditions.set(Kind::MemberAbsent, findings);
+    conditions.set(Kind::MemberAbsent, occurrences);
 }

@@ -13,13 +13,13 @@ use crate::status::{health, member_list, primary_view};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_api::peer::{NotRun, not_run};
 use netsy_net::Listeners;
 use netsy_net::tls::PeerTls;
 use netsy_peer::{
-    DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
-    Remote, message_wire,
+    DialError, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers, Remote,
+    ReplicaStream, message_wire,
 };
 use netsy_protocol::manifest::ProcessId;
 use std::error::Error;
@@ -93,7 +93,7 @@ fn describe_node(node: &Components) -> Description {
 }
 
 /// Replicates the log to `replica` until its stream ends.
-async fn serve_replica(node: Arc<Components>, replica: Arc<Remote>, stream: FollowerStream) {
+async fn serve_replica(node: Arc<Components>, replica: Arc<Remote>, stream: ReplicaStream) {
     node.driver.adopt_member_list();
 
     // In etcd mode, an unknown replica may have been added as a learner. The engine must know that before the replica
@@ -124,12 +124,12 @@ impl Handler for PeerHandler {
         async move { Ok(admission.check(&node, &remote).await?) }.boxed()
     }
 
-    fn cluster_uid(&self) -> Option<ClusterUid> {
+    fn cluster_uid(&self) -> Option<ClusterIdentity> {
         self.node.upgrade()?.registry.store.cluster_uid()
     }
 
     /// Another cluster expects this node as its member. The node halts if it is alone in a cluster without data (R13).
-    fn claimed(&self, by: &Remote, cluster_uid: ClusterUid) {
+    fn claimed(&self, by: &Remote, cluster_uid: ClusterIdentity) {
         let Some(node) = self.node.upgrade() else { return };
         let has_entries = node.driver.status().end.0 > 0;
         if let Some(why) = founding::yield_to_claim(&node.registry, has_entries, by, cluster_uid) {
@@ -209,7 +209,7 @@ impl Handler for PeerHandler {
         }
     }
 
-    fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
+    fn replicate(&self, from: &Arc<Remote>, stream: ReplicaStream) -> BoxFuture<'static, ()> {
         let Some(node) = self.node.upgrade() else { return ready(()).boxed() };
 
         // The stream gets its own task, because the engine must learn of its end even if the connection closes first.

@@ -13,7 +13,7 @@ use crate::lifecycle::settings::NodeSettings;
 use crate::membership::{name_of, share_a_url};
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::BoxFuture;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::manifest::Registration;
 use netsy_objects::{BucketError, Buckets, layout};
 use std::time::Duration;
@@ -119,9 +119,9 @@ impl Newcomer<'_> {
 
             // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
             let has_stored_identity = |member: &Description| member.cluster_uid == uid;
-            let uses_this_emptied_store = |member: &Description| member.store == location && !has_manifest;
+            let uses_this_emptied_bucket = |member: &Description| member.store == location && !has_manifest;
             members.retain(|member| {
-                has_stored_identity(member) || lists_this_node(member) || uses_this_emptied_store(member)
+                has_stored_identity(member) || lists_this_node(member) || uses_this_emptied_bucket(member)
             });
             let Some(first_member) = members.first() else { return Ok(()) };
 
@@ -145,26 +145,26 @@ impl Newcomer<'_> {
             let knows_newer_manifest =
                 |member: &Description| has_stored_identity(member) && member.manifest > manifest_position;
             let manifest_is_current = has_manifest && !members.iter().any(knows_newer_manifest);
-            let shares_store = manifest_is_current && members.iter().any(is_registered_here);
+            let shares_bucket = manifest_is_current && members.iter().any(is_registered_here);
 
             // If the members list this node but the store does not, the Primary is about to write the registration
             // again.
             let is_listed = members.iter().any(lists_this_node);
-            let store_lists_this_node = stored
+            let bucket_lists_this_node = stored
                 .iter()
                 .any(|registration| !registration.is_removed() && share_a_url(&registration.peer_urls, own_urls));
-            let awaits_own_registration = is_listed && !store_lists_this_node;
-            if shares_store {
+            let awaits_own_registration = is_listed && !bucket_lists_this_node;
+            if shares_bucket {
                 self.check_not_stale(&stored, &members, is_listed)?;
             }
-            if shares_store && !awaits_own_registration {
+            if shares_bucket && !awaits_own_registration {
                 return Ok(());
             }
 
             // Members that name this store get time to notice that it has lost their objects.
             let timeout = if first_member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
             if began.elapsed() >= timeout {
-                return if shares_store { Ok(()) } else { Err(refusal(&location, uid, first_member).into()) };
+                return if shares_bucket { Ok(()) } else { Err(refusal(&location, uid, first_member).into()) };
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -262,7 +262,7 @@ fn names(registration: &Registration, member: &Description) -> bool {
 }
 
 /// Explains that the running `member` does not use the store at `location`, whose cluster identity is `uid`.
-fn refusal(location: &str, uid: Option<ClusterUid>, member: &Description) -> Refusal {
+fn refusal(location: &str, uid: Option<ClusterIdentity>, member: &Description) -> Refusal {
     let holds = match uid {
         _ if uid == member.cluster_uid => "but its cluster runs on another copy of that bucket".to_owned(),
         Some(uid) => format!("which holds the cluster with identity {uid}, but its members run as another cluster"),
@@ -271,5 +271,5 @@ fn refusal(location: &str, uid: Option<ClusterUid>, member: &Description) -> Ref
 
     let identity = member.cluster_uid.map(|uid| format!(", with identity {uid}")).unwrap_or_default();
     let member = format!("{} uses {:?}{identity}", member.node_id, member.store);
-    Refusal::MembersUseOtherStore { store: location.to_owned(), holds, member }
+    Refusal::MembersUseOtherBucket { store: location.to_owned(), holds, member }
 }

@@ -2,9 +2,9 @@
 
 use super::ask_members::Newcomer;
 use super::database::{ClusterBinding, Database};
-use super::facts::{BucketView, Findings, Inquiry};
+use super::facts::{Assessment, BucketView, Inquiry};
 use super::owner::OwnerCheck;
-use super::plan::{Disk, Owner, Plan};
+use super::plan::{Disk, Owner, StartPlan};
 use super::{Opened, damaged, empty_disks, older_nodes};
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::{CacheFile, ClusterCache};
@@ -115,41 +115,41 @@ impl Attempt {
             access.store.guard.admit();
 
             // There is no view if the bucket could not be read.
-            let (view, mut findings) = self.gather(&access).await?;
+            let (view, mut assessment) = self.gather(&access).await?;
 
             loop {
-                match (findings.facts.plan(), &view) {
-                    (Plan::Register, Some(view)) => match self.register(&access, view).await {
+                match (assessment.facts.plan(), &view) {
+                    (StartPlan::Register, Some(view)) => match self.register(&access, view).await {
                         Ok(registrations) => match self.load(access, view.manifest.clone(), registrations).await? {
                             Some(opened) => return Ok(opened),
                             None => continue 'gather,
                         },
-                        Err(failure) => findings.record(failure, &access.store)?,
+                        Err(failure) => assessment.record(failure, &access.store)?,
                     },
-                    (Plan::Challenge, Some(view)) => {
+                    (StartPlan::Challenge, Some(view)) => {
                         // The seconds that a challenge takes must not make the bucket look slow.
                         self.deadline = None;
                         let inquiry = self.inquiry(&access);
                         match OwnerCheck::of(&inquiry, view).challenge().await {
-                            Ok(()) => findings.facts.owner = Owner::Absent,
-                            Err(failure) => findings.record(failure, &access.store)?,
+                            Ok(()) => assessment.facts.owner = Owner::Absent,
+                            Err(failure) => assessment.record(failure, &access.store)?,
                         }
                     }
-                    (Plan::Rebuild, _) => {
+                    (StartPlan::Rebuild, _) => {
                         self.rebuild(&access).await?;
                         continue 'gather;
                     }
-                    (Plan::FromDisk, _) => match self.load_unregistered(&findings.into_obstacle()).await? {
+                    (StartPlan::FromDisk, _) => match self.load_unregistered(&assessment.into_obstacle()).await? {
                         Some(opened) => return Ok(opened),
                         None => continue 'gather,
                     },
                     // Only the bucket can tell what becomes of this database, so it is read once more without a
                     // deadline.
-                    (Plan::Wait, _) if self.deadline.is_some() => {
+                    (StartPlan::Wait, _) if self.deadline.is_some() => {
                         self.deadline = None;
                         continue 'gather;
                     }
-                    _ => return Err(findings.into_obstacle()),
+                    _ => return Err(assessment.into_obstacle()),
                 }
             }
         }
@@ -199,7 +199,7 @@ impl Attempt {
         // delegated again. With `keep_vote_on_stop`, any member may get a vote when its stopped cluster resumes.
         let is_voter = cache.manifest.voters.iter().any(|voter| voter.incarnation == identity.incarnation);
         let may_vote = is_voter || binding.holds_delegation || self.settings.keeps_vote();
-        if may_vote && self.can_do_without_bucket() { Disk::Voter } else { Disk::Follower }
+        if may_vote && self.can_do_without_bucket() { Disk::Voter } else { Disk::Replica }
     }
 
     /// Like [`Self::disk`], but a node of a cluster below its own feature level depends on the bucket, through which it
@@ -208,7 +208,7 @@ impl Attempt {
         let is_below_level =
             self.cache.as_ref().is_some_and(|cache| cache.manifest.feature_level() < FeatureLevel::MIN);
         match self.disk() {
-            Disk::Voter | Disk::Follower if is_below_level => Disk::Dependent,
+            Disk::Voter | Disk::Replica if is_below_level => Disk::Dependent,
             disk => disk,
         }
     }
@@ -279,30 +279,30 @@ impl Attempt {
 
     /// Establishes the facts of the start. If the bucket cannot be read, there is no view, and the facts come from the
     /// disk.
-    async fn gather(&mut self, access: &Access) -> Result<(Option<BucketView>, Findings), StartFailure> {
+    async fn gather(&mut self, access: &Access) -> Result<(Option<BucketView>, Assessment), StartFailure> {
         let store = &access.store;
         let (view, registration) = self.read_bucket(access).await;
 
-        let mut findings = Findings::new(Disk::Dependent);
+        let mut assessment = Assessment::new(Disk::Dependent);
         let view = match view {
             Ok(view) => {
-                if let Err(failure) = self.examine(access, &view, &mut findings).await {
-                    findings.record(failure, store)?;
+                if let Err(failure) = self.examine(access, &view, &mut assessment).await {
+                    assessment.record(failure, store)?;
                 }
                 Some(view)
             }
             Err(failure) => {
-                findings.record(failure, store)?;
-                if let Err(refusal) = self.examine_disk(access, registration, &mut findings).await {
-                    findings.record(refusal, store)?;
+                assessment.record(failure, store)?;
+                if let Err(refusal) = self.examine_disk(access, registration, &mut assessment).await {
+                    assessment.record(refusal, store)?;
                 }
                 None
             }
         };
 
         // The disk is judged last, because the examination may have opened the database.
-        findings.facts.disk = self.usable_disk();
-        Ok((view, findings))
+        assessment.facts.disk = self.usable_disk();
+        Ok((view, assessment))
     }
 
     /// Concurrently reads the control objects, this node's registration by itself, and where the object log ends.
@@ -355,7 +355,7 @@ impl Attempt {
         &mut self,
         access: &Access,
         view: &BucketView,
-        findings: &mut Findings,
+        assessment: &mut Assessment,
     ) -> Result<(), StartFailure> {
         // A database keeps the name that it has.
         if let (Some(manifest), None) = (&view.manifest, &self.cache) {
@@ -388,11 +388,11 @@ impl Attempt {
 
         // Before the rebuild, this attempt has already found that no live process has the node's name.
         if self.is_rebuilt {
-            findings.facts.owner = Owner::Absent;
+            assessment.facts.owner = Owner::Absent;
         }
 
         let inquiry = self.inquiry(access);
-        self.limit().run(inquiry.gather(view, &mut findings.facts)).await
+        self.limit().run(inquiry.gather(view, &mut assessment.facts)).await
     }
 
     /// Checks the database when the bucket could not be read in full. Uses the cache, and whatever the bucket did
@@ -401,7 +401,7 @@ impl Attempt {
         &mut self,
         access: &Access,
         registration: Option<Registration>,
-        findings: &mut Findings,
+        assessment: &mut Assessment,
     ) -> Result<(), StartFailure> {
         // Without a cache the node cannot start from its disk, so it only waits for the bucket.
         let Some(cache) = self.cache.as_ref() else { return Ok(()) };
@@ -414,7 +414,7 @@ impl Attempt {
         let inquiry = self.inquiry(access);
         let store = &access.store;
         let stored_manifest = store.newest();
-        inquiry.check_uid(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
+        inquiry.check_same_cluster(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
 
         let database = inquiry.identity.as_ref().map(|identity| identity.incarnation);
         let is_evidence = |registration: &Registration| match store.guard.mismatch() {
@@ -427,7 +427,7 @@ impl Attempt {
         let registration = registration.filter(is_evidence);
 
         let manifest = stored_manifest.as_ref().unwrap_or(&cache.manifest);
-        findings.facts.registered = inquiry.judge(registration.as_ref(), Some(manifest))?;
+        assessment.facts.registered = inquiry.judge(registration.as_ref(), Some(manifest))?;
         Ok(())
     }
 

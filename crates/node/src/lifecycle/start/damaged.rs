@@ -157,7 +157,7 @@ async fn try_restore(log: &ObjectLog, committed: LogIndex) -> Result<Option<Stil
             Ok((end < committed).then_some(StillNeeded::LogEndsEarly { end, committed }))
         }
         // An outage shows nothing about the bucket's contents.
-        Err(error) if error.storage_is_out() => Err(error),
+        Err(error) if error.bucket_is_out() => Err(error),
         Err(error) => Ok(Some(StillNeeded::NotRestorable(error))),
     }
 }

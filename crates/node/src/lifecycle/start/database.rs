@@ -11,7 +11,7 @@ use crate::log::term_starts::TermStarts;
 use crate::telemetry::metrics::QUARANTINED;
 use crate::write::worker::DELEGATION_NOTE;
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};
+use netsy_api::ids::{ChunkSeq, ClusterIdentity, Incarnation, LogIndex, Term};
 use netsy_bucket::format::LogPoint;
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
@@ -19,13 +19,13 @@ use netsy_peer::message_wire::decode_record;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-const UID_NOTE: &str = "cluster_uid";
+const IDENTITY_NOTE: &str = "cluster_uid";
 
 /// What a database records about its cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClusterBinding {
     /// `None` in a database that is new, or that an older release wrote.
-    pub(super) uid: Option<ClusterUid>,
+    pub(super) uid: Option<ClusterIdentity>,
     /// The database has never seen a log, so it belongs to no cluster yet.
     pub(super) is_unused: bool,
     pub(super) has_entries: bool,
@@ -41,9 +41,9 @@ impl ClusterBinding {
     /// Reads what `db` records about its cluster.
     pub(super) fn of(db: &localdb::Writer) -> Result<Self, StartError> {
         let parse = |note: Vec<u8>| String::from_utf8_lossy(&note).parse();
-        let uid = db.note(UID_NOTE)?.map(parse).transpose();
+        let uid = db.note(IDENTITY_NOTE)?.map(parse).transpose();
         let uid =
-            uid.map_err(|error| StartError::Local(format!("the note {UID_NOTE} in the local database: {error}")))?;
+            uid.map_err(|error| StartError::Local(format!("the note {IDENTITY_NOTE} in the local database: {error}")))?;
 
         // Even without entries, a database that knows of an uploaded chunk has seen a cluster's log.
         let has_entries = db.end() != localdb::LogEnd::EMPTY;
@@ -61,8 +61,8 @@ impl ClusterBinding {
         Ok(Self { uid, is_unused, has_entries, uploaded, not_uploaded, holds_delegation })
     }
 
-    pub(super) fn record(db: &mut localdb::Writer, uid: ClusterUid) -> Result<(), StartError> {
-        Ok(db.set_note(UID_NOTE, uid.to_string().as_bytes())?)
+    pub(super) fn record(db: &mut localdb::Writer, uid: ClusterIdentity) -> Result<(), StartError> {
+        Ok(db.set_note(IDENTITY_NOTE, uid.to_string().as_bytes())?)
     }
 }
 

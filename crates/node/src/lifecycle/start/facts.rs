@@ -14,7 +14,7 @@ use crate::log::term_starts::TermStart;
 use crate::membership::name_of;
 use crate::refusal::{Refusal, StartFailure};
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};
+use netsy_api::ids::{ChunkSeq, ClusterIdentity, Incarnation, LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::log::ObjectLog;
@@ -31,7 +31,7 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(5);
 /// The bucket's control objects.
 pub(super) struct BucketView {
     pub(super) manifest: Option<ClusterManifest>,
-    pub(super) uid: Option<ClusterUid>,
+    pub(super) uid: Option<ClusterIdentity>,
     pub(super) registrations: Vec<Registration>,
 }
 
@@ -57,12 +57,12 @@ fn recovery_term(manifest: &ClusterManifest) -> Option<Term> {
 }
 
 /// The facts of a start, and the failure that explains why they are not all in its favour.
-pub(super) struct Findings {
+pub(super) struct Assessment {
     pub(super) facts: Facts,
     obstacle: Option<StartFailure>,
 }
 
-impl Findings {
+impl Assessment {
     pub(super) fn new(disk: Disk) -> Self {
         let facts = Facts { disk, bucket: Bucket::Usable, registered: Registered::Current, owner: Owner::Unknown };
         Self { facts, obstacle: None }
@@ -83,7 +83,7 @@ impl Findings {
             },
             StartFailure::Error(StartError::Behind) => facts.registered = Registered::Superseded,
             StartFailure::Error(error) => {
-                let is_about_bucket = error.storage_is_out() || error.is_failed_request();
+                let is_about_bucket = error.bucket_is_out() || error.is_failed_request();
                 if !is_about_bucket {
                     return Err(failure);
                 }
@@ -98,7 +98,7 @@ impl Findings {
                     // R31: a member with its disk starts on either bucket, as in an outage.
                     Some(moving) if moving.is_move() => Bucket::Silent,
                     Some(_) => Bucket::Changed,
-                    None if failure.storage_is_out() => Bucket::Silent,
+                    None if failure.bucket_is_out() => Bucket::Silent,
                     None => Bucket::Refusing,
                 };
             }
@@ -224,9 +224,11 @@ impl Inquiry<'_> {
 
     /// R13: refuses a database that has seen the log of another cluster than the bucket's. Passes if either side has no
     /// cluster identity yet.
-    pub(super) fn check_uid(&self, bucket_uid: Option<ClusterUid>) -> Result<(), StartFailure> {
-        let (Some(database_uid), Some(bucket_uid)) = (self.binding.uid, bucket_uid) else { return Ok(()) };
-        if database_uid == bucket_uid || rules::fits_any_cluster(self.binding.is_unused) {
+    pub(super) fn check_same_cluster(&self, bucket_identity: Option<ClusterIdentity>) -> Result<(), StartFailure> {
+        let (Some(database_identity), Some(bucket_identity)) = (self.binding.uid, bucket_identity) else {
+            return Ok(());
+        };
+        if database_identity == bucket_identity || rules::fits_any_cluster(self.binding.is_unused) {
             return Ok(());
         }
 
@@ -235,8 +237,8 @@ impl Inquiry<'_> {
             data_dir: config.data_dir.clone(),
             store: self.store.location(),
             name: config.cluster_id.clone(),
-            own: database_uid,
-            found: bucket_uid,
+            own: database_identity,
+            found: bucket_identity,
         };
         Err(refusal.into())
     }
@@ -245,7 +247,7 @@ impl Inquiry<'_> {
     /// entries with the same indexes and terms, and log matching would confuse the two. `registration` is stored under
     /// this node's name.
     fn check_identity(&self, view: &BucketView, registration: Option<&Registration>) -> Result<(), StartFailure> {
-        self.check_uid(view.uid)?;
+        self.check_same_cluster(view.uid)?;
 
         // Neither a damaged database, which has no identity, nor an empty log can be confused with another cluster's.
         let Some(identity) = &self.identity else { return Ok(()) };
@@ -260,7 +262,7 @@ impl Inquiry<'_> {
         let is_member_of_stopped_cluster = has_no_voters && self.last_registered_in_this_bucket();
         let is_member = registration.is_some() || is_member_of_stopped_cluster;
 
-        // `check_uid` has refused cluster identities that differ.
+        // `check_same_cluster` has refused cluster identities that differ.
         let is_same_cluster = self.binding.uid.is_some() && view.uid.is_some();
         if is_same_cluster && is_member {
             return Ok(());

@@ -1,11 +1,11 @@
 //! Registers a node that runs from its disk alone, once the plan of a start allows it (R11).
 
 use super::database::{ClusterBinding, report_backup};
-use super::facts::{BucketView, Findings, Inquiry};
+use super::facts::{Assessment, BucketView, Inquiry};
 use super::owner::OwnerCheck;
-use super::plan::{Disk, Owner, Plan};
+use super::plan::{Disk, Owner, StartPlan};
 use super::register::LocalWrites;
-use super::{RETRY_PAUSE_MAX, wait_for_storage};
+use super::{RETRY_PAUSE_MAX, wait_for_bucket};
 use crate::api::{Components, Node};
 use crate::cluster::encryption;
 use crate::cluster::manifest_store::ManifestStore;
@@ -13,7 +13,7 @@ use crate::error::{Ended, StartError, Unavailable};
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use async_trait::async_trait;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
@@ -33,11 +33,11 @@ impl LateRegistration {
         // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
         let is_transient = |failure: &StartFailure| match failure {
             StartFailure::Error(StartError::Database(error)) => error.is_transient(),
-            StartFailure::Error(error) => error.storage_is_out() || error.is_failed_request(),
+            StartFailure::Error(error) => error.bucket_is_out() || error.is_failed_request(),
             StartFailure::Refused(_) => false,
         };
 
-        while let Err(problem) = wait_for_storage(|| self.attempt(), is_transient).await {
+        while let Err(problem) = wait_for_bucket(|| self.attempt(), is_transient).await {
             // An unreachable live cluster that has this node's name or the prefix may yet stop or become reachable.
             let has_remote_owner = problem.refusal().is_some_and(Refusal::has_remote_owner);
             if !has_remote_owner {
@@ -84,31 +84,31 @@ impl LateRegistration {
         let store = inquiry.store;
 
         let view = BucketView::read(store).await?;
-        let mut findings = Findings::new(Disk::Serving);
-        if let Err(failure) = inquiry.gather(&view, &mut findings.facts).await {
-            findings.record(failure, store)?;
+        let mut assessment = Assessment::new(Disk::Serving);
+        if let Err(failure) = inquiry.gather(&view, &mut assessment.facts).await {
+            assessment.record(failure, store)?;
         }
 
         loop {
-            match findings.facts.plan() {
-                Plan::Register => match self.register(inquiry, &view).await {
+            match assessment.facts.plan() {
+                StartPlan::Register => match self.register(inquiry, &view).await {
                     Ok(()) => return Ok(()),
-                    Err(failure) => findings.record(failure, store)?,
+                    Err(failure) => assessment.record(failure, store)?,
                 },
                 // A challenge succeeds if no other live process has this node's name or the prefix.
-                Plan::Challenge => match OwnerCheck::of(inquiry, &view).challenge().await {
-                    Ok(()) => findings.facts.owner = Owner::Absent,
-                    Err(failure) => findings.record(failure, store)?,
+                StartPlan::Challenge => match OwnerCheck::of(inquiry, &view).challenge().await {
+                    Ok(()) => assessment.facts.owner = Owner::Absent,
+                    Err(failure) => assessment.record(failure, store)?,
                 },
-                Plan::FromDisk | Plan::Wait => return Err(findings.into_obstacle()),
-                Plan::Rebuild => {
+                StartPlan::FromDisk | StartPlan::Wait => return Err(assessment.into_obstacle()),
+                StartPlan::Rebuild => {
                     report_backup();
                     let why = "its boot counter is behind its registration".to_owned();
                     driver.end(Unavailable::LeaderChanged, Ended::Rebuild(why));
                     return Ok(());
                 }
-                Plan::Refuse => {
-                    driver.halt(findings.into_obstacle().to_string());
+                StartPlan::Refuse => {
+                    driver.halt(assessment.into_obstacle().to_string());
                     return Ok(());
                 }
             }
@@ -137,7 +137,7 @@ impl LateRegistration {
 
 #[async_trait]
 impl LocalWrites for Node {
-    async fn record_uid(&mut self, uid: ClusterUid) -> Result<(), StartError> {
+    async fn record_identity(&mut self, uid: ClusterIdentity) -> Result<(), StartError> {
         self.0.log_thread.with(move |db| ClusterBinding::record(db, uid)).await?
     }
 

@@ -61,7 +61,7 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Makes one attempt to open. If the failure is [`StartFailure::storage_is_out`], it is safe to retry.
+    /// Makes one attempt to open. If the failure is [`StartFailure::bucket_is_out`], it is safe to retry.
     pub fn attempt(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartFailure>> {
         Box::pin(async move { Attempt::new(settings, buckets).await?.run().await })
     }
@@ -81,7 +81,7 @@ impl Opened {
 }
 
 /// Repeats `attempt` while `is_outage` accepts its error. Exiting would cause a restart loop, which tells an operator less.
-pub async fn wait_for_storage<T, E: Display, F: Future<Output = Result<T, E>>>(
+pub async fn wait_for_bucket<T, E: Display, F: Future<Output = Result<T, E>>>(
     attempt: impl Fn() -> F,
     is_outage: impl Fn(&E) -> bool,
 ) -> Result<T, E> {

@@ -15,7 +15,7 @@ use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::hash::fnv1a;
-use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
+use netsy_api::ids::{ClusterIdentity, Incarnation, NodeId};
 use netsy_bucket::control::manifest::{ElectorLock, Registration};
 use netsy_bucket::control::member::UNSTARTED;
 use netsy_objects::Version;
@@ -51,7 +51,7 @@ pub(super) struct OwnerCheck<'a> {
     settings: &'a NodeSettings,
     store: &'a ManifestStore,
     node: &'a NodeId,
-    uid: Option<ClusterUid>,
+    uid: Option<ClusterIdentity>,
     place: Option<u64>,
     /// The database is unused, so even a stopped member keeps its name while its cluster runs.
     is_new: bool,
@@ -108,7 +108,7 @@ impl<'a> OwnerCheck<'a> {
         settings: &'a NodeSettings,
         store: &'a ManifestStore,
         node: &'a NodeId,
-        uid: Option<ClusterUid>,
+        uid: Option<ClusterIdentity>,
     ) -> Self {
         let place = place(&settings.config.data_dir);
         Self { settings, store, node, uid, place, is_new: false, voter: None, must_hear_cluster: false, cached: &[] }
@@ -302,7 +302,7 @@ pub(super) async fn challenge_lock(
 /// The responses of the running nodes of the cluster with identity `uid`.
 pub(super) async fn survey_cluster<'a>(
     settings: &NodeSettings,
-    uid: Option<ClusterUid>,
+    uid: Option<ClusterIdentity>,
     registrations: &'a [Registration],
 ) -> Vec<Response<'a>> {
     // This process listens at its own address, but does not respond yet.

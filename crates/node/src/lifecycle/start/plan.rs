@@ -8,7 +8,7 @@ pub(super) enum Disk {
     /// The database is new, or has no record of its cluster.
     Dependent,
     /// The database knows its cluster, and can follow a Primary during an outage.
-    Follower,
+    Replica,
     /// The database belongs to a cluster that elects without the bucket, and has used this bucket before.
     Voter,
     /// The node is already running from the database, unregistered.
@@ -61,7 +61,7 @@ pub(super) struct Facts {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Plan {
+pub(super) enum StartPlan {
     /// Register, and then found, join or rejoin the cluster.
     Register,
     /// Run unregistered, and decide again later.
@@ -76,39 +76,39 @@ pub(super) enum Plan {
 
 impl Facts {
     /// What a starting process does next, given what it knows about its database and the bucket.
-    pub(super) fn plan(self) -> Plan {
+    pub(super) fn plan(self) -> StartPlan {
         if self.registered == Registered::Removed {
-            return Plan::Refuse;
+            return StartPlan::Refuse;
         }
 
         // A database that is a backup, or that another database has replaced, never runs without the bucket.
         let is_current = self.registered == Registered::Current;
         match (self.bucket, self.disk) {
-            (Bucket::Wrong, _) => Plan::Refuse,
+            (Bucket::Wrong, _) => StartPlan::Refuse,
             (Bucket::Usable, _) => self.plan_with_bucket(is_current),
             // A voter, or a node that already serves, outlasts any other trouble with the bucket.
-            (_, Disk::Voter | Disk::Serving) if is_current => Plan::FromDisk,
+            (_, Disk::Voter | Disk::Serving) if is_current => StartPlan::FromDisk,
             // A follower outlasts only an outage.
-            (Bucket::Silent, Disk::Follower) if is_current => Plan::FromDisk,
+            (Bucket::Silent, Disk::Replica) if is_current => StartPlan::FromDisk,
             // For a node that depends on the bucket, rejected requests most likely mean a mistake in its settings.
-            (Bucket::Refusing, _) => Plan::Refuse,
-            (Bucket::Silent | Bucket::Changed, _) => Plan::Wait,
+            (Bucket::Refusing, _) => StartPlan::Refuse,
+            (Bucket::Silent | Bucket::Changed, _) => StartPlan::Wait,
         }
     }
 
     /// The plan with a usable bucket. An *owner* is another live process that has this node's name or the bucket's
     /// prefix, and a challenge finds out whether there is any. The database `is_current` unless it is a backup or has
     /// been replaced.
-    fn plan_with_bucket(self, is_current: bool) -> Plan {
+    fn plan_with_bucket(self, is_current: bool) -> StartPlan {
         match (self.owner, self.disk) {
             // A challenge takes seconds, so a voter serves from its disk first, and challenges in the background.
-            (Owner::Unknown, Disk::Voter) if is_current => Plan::FromDisk,
+            (Owner::Unknown, Disk::Voter) if is_current => StartPlan::FromDisk,
             // While an unreachable owner has the prefix, a node that already serves continues without the bucket.
-            (Owner::Remote, Disk::Serving) if is_current => Plan::FromDisk,
-            (Owner::Unknown | Owner::Suspected, _) => Plan::Challenge,
-            (Owner::Remote | Owner::Connected, _) => Plan::Refuse,
-            (Owner::Absent, disk) if disk == Disk::Damaged || !is_current => Plan::Rebuild,
-            (Owner::Absent, _) => Plan::Register,
+            (Owner::Remote, Disk::Serving) if is_current => StartPlan::FromDisk,
+            (Owner::Unknown | Owner::Suspected, _) => StartPlan::Challenge,
+            (Owner::Remote | Owner::Connected, _) => StartPlan::Refuse,
+            (Owner::Absent, disk) if disk == Disk::Damaged || !is_current => StartPlan::Rebuild,
+            (Owner::Absent, _) => StartPlan::Register,
         }
     }
 }
@@ -119,7 +119,7 @@ mod tests {
 
     fn all_facts() -> Vec<Facts> {
         let mut all = vec![];
-        for disk in [Disk::Damaged, Disk::Dependent, Disk::Follower, Disk::Voter, Disk::Serving] {
+        for disk in [Disk::Damaged, Disk::Dependent, Disk::Replica, Disk::Voter, Disk::Serving] {
             for bucket in [Bucket::Usable, Bucket::Silent, Bucket::Refusing, Bucket::Changed, Bucket::Wrong] {
                 for registered in [Registered::Current, Registered::Superseded, Registered::Removed] {
                     let owners = [Owner::Absent, Owner::Unknown, Owner::Suspected, Owner::Remote, Owner::Connected];

@@ -13,21 +13,21 @@ use crate::host::random::{nonce, random_128};
 use crate::lifecycle::rules;
 use crate::refusal::StartFailure;
 use async_trait::async_trait;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::manifest::{Registration, SCHEMA_VERSION};
 use netsy_localdb::Identity;
 
 /// The writes of a registration to the local database. Once the node runs, only its log thread can make them.
 #[async_trait]
 pub(super) trait LocalWrites: Send {
-    async fn record_uid(&mut self, uid: ClusterUid) -> Result<(), StartError>;
+    async fn record_identity(&mut self, uid: ClusterIdentity) -> Result<(), StartError>;
     /// Raises the boot counter, and returns it.
     async fn count_start(&mut self) -> Result<u64, StartError>;
 }
 
 #[async_trait]
 impl LocalWrites for Database {
-    async fn record_uid(&mut self, uid: ClusterUid) -> Result<(), StartError> {
+    async fn record_identity(&mut self, uid: ClusterIdentity) -> Result<(), StartError> {
         ClusterBinding::record(&mut self.db, uid)?;
         self.binding.uid = Some(uid);
         Ok(())
@@ -51,9 +51,9 @@ impl Inquiry<'_> {
         let config = &self.settings.config;
         let identity = self.identity.clone().ok_or(StartError::Behind)?;
 
-        let uid = self.settle_uid(view.uid).await?;
+        let uid = self.resolve_identity(view.uid).await?;
         if self.binding.uid != Some(uid) {
-            database.record_uid(uid).await?;
+            database.record_identity(uid).await?;
         }
 
         former_vote::check_renamed(self.settings, store, identity.incarnation).await?;
@@ -93,7 +93,7 @@ impl Inquiry<'_> {
 
     /// The cluster identity to run with (R13): the identity `stored` in the bucket, or else the first that any node
     /// proposes.
-    async fn settle_uid(&self, mut stored: Option<ClusterUid>) -> Result<ClusterUid, StartError> {
+    async fn resolve_identity(&self, mut stored: Option<ClusterIdentity>) -> Result<ClusterIdentity, StartError> {
         loop {
             if let Some(uid) = stored {
                 self.store.bind(uid);
@@ -102,10 +102,10 @@ impl Inquiry<'_> {
 
             // A database with entries gets here only if the bucket knows it, so the bucket has merely lost the
             // identity.
-            let random_uid = ClusterUid(random_128()?);
+            let random_identity = ClusterIdentity(random_128()?);
             let proposed = match self.binding.uid {
-                Some(database_uid) if self.binding.has_entries => database_uid,
-                _ => random_uid,
+                Some(database_identity) if self.binding.has_entries => database_identity,
+                _ => random_identity,
             };
 
             stored = match self.store.propose_identity(proposed).await? {

@@ -2,7 +2,7 @@
 
 use crate::cluster::cache::CacheFile;
 use crate::refusal::{Refusal, StartFailure};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::replaced;
 use netsy_objects::Bucket;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub(super) async fn explain(failure: StartFailure, data_dir: &Path, bucket: &dyn
     Refusal::MovedAway { data_dir: data_dir.to_owned(), store: bucket.describe(), earlier }.into()
 }
 
-async fn cached_identity(data_dir: &Path) -> Option<ClusterUid> {
+async fn cached_identity(data_dir: &Path) -> Option<ClusterIdentity> {
     let (file, _) = CacheFile::load(data_dir).await.ok()?;
     file?.cache.manifest.cluster_uid()
 }

@@ -213,11 +213,11 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     ));
     let leases = Arc::new(wire!(Leases { state, driver, proposer, metrics; }));
     let latency =
-        Arc::new(wire!(LatencyMonitor { state, log_thread, registry, peers, driver; findings: Default::default() }));
+        Arc::new(wire!(LatencyMonitor { state, log_thread, registry, peers, driver; comparison: Default::default() }));
     let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, driver, metrics;
         compacted: watch::Sender::new(Revision(-1)), error: Default::default() }));
     let integrity = Arc::new(wire!(Integrity { host, state, local, log_thread, object_log, peers, driver;
-        node_id: config.node_id.clone(), findings: Default::default(),
+        node_id: config.node_id.clone(), results: Default::default(),
         damage_reports: DAMAGE_REPORTS.watch(&host, config.data_dir.clone()) }));
     let snapshotter = Arc::new(
         wire!(Snapshotter { config, state, local, log_thread, object_log, registry, driver, integrity, metrics;
@@ -225,7 +225,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     );
     let bucket_checker = Arc::new(wire!(BucketChecker {
         config, state, local, object_log, driver, proposer, snapshotter, metrics;
-        audit: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
+        checks: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
 
     let evaluator = Arc::new(tokio::sync::Mutex::new(wire!(Evaluator { state, applier, local, registry, metrics;
         handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max, proposals: proposals,

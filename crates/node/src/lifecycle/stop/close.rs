@@ -97,7 +97,7 @@ impl Node {
         }
 
         // The bucket can be a local directory, which deleting the data directory would then destroy.
-        if self.is_store_in_data_dir() {
+        if self.is_bucket_in_data_dir() {
             tracing::info!(event = "drain_store_kept", "stopped: the store is inside the data directory, so keep that");
             return Exit::Stopped;
         }

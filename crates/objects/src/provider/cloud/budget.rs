@@ -1,6 +1,6 @@
 //! The retry budget that all requests to one store share.
 //!
-//! `object_store`, `settle` and the node's tasks each retry with their own back-off, so together they would send a
+//! `object_store`, `resolve` and the node's tasks each retry with their own back-off, so together they would send a
 //! throttling store many times the usual requests. The budget applies below them all. Throttling, server errors and timeouts
 //! spend it and other responses refill it, as in gRPC's retry throttling. While it is spent, requests like those that were throttled are sent
 //! one at a time, as probes. The first that succeeds releases the rest.

@@ -1,7 +1,7 @@
 //! The Elector's failure detector. A [`Fault`] of the Primary raises a [`Suspicion`], and the voters' responses then
 //! decide the [`Verdict`].
 
-use super::{HealthHandler, STORE_TIMEOUT};
+use super::{BUCKET_TIMEOUT, HealthHandler};
 use crate::command::{BucketCall, Report};
 use crate::config::Millis;
 use crate::delegation::Elections;
@@ -60,7 +60,7 @@ pub(super) struct HearsResponse {
     pub(super) incarnation: Incarnation,
     pub(super) hears: bool,
     /// The time since the Primary last reached object storage, according to its heartbeats.
-    pub(super) primary_store_age: Option<Millis>,
+    pub(super) primary_bucket_age: Option<Millis>,
 }
 
 /// A suspected failure of the Primary of a term.
@@ -251,8 +251,8 @@ impl HealthHandler<'_> {
 
         // A takeover needs the bucket. Every node reads the manifest at least every two seconds, and the factor allows
         // for a slow response.
-        let has_lost_store = report.store_age.is_none_or(|age| age > 2 * STORE_TIMEOUT);
-        let is_takeover_stuck = !serves && has_lost_store;
+        let has_lost_bucket = report.bucket_age.is_none_or(|age| age > 2 * BUCKET_TIMEOUT);
+        let is_takeover_stuck = !serves && has_lost_bucket;
         is_takeover_stuck.then_some(Fault::needs_other_node("the new Primary cannot reach object storage"))
     }
 
@@ -310,7 +310,7 @@ impl HealthHandler<'_> {
     /// Whether the voters have elected a Primary since this node read the manifest. The suspected Primary may then be
     /// long gone, and an election would interrupt its successor.
     pub(super) fn is_manifest_behind(&self) -> bool {
-        let Some((followed_term, _)) = &self.follower.target else { return false };
+        let Some((followed_term, _)) = &self.replica.target else { return false };
         self.manifest.elections() == Elections::Voters && self.manifest.is_behind(*followed_term)
     }
 
@@ -377,22 +377,22 @@ impl HealthHandler<'_> {
 
     /// Whether a commit quorum still hears the suspected Primary, and its heartbeats show that it reaches the bucket.
     fn voters_vouch_for_primary(&self, manifest: &Manifest, suspicion: &Suspicion) -> bool {
-        let store_age_max = self.config.heartbeat_timeout().saturating_mul(2).max(STORE_TIMEOUT);
-        let is_recent = |store_age: Option<Millis>| store_age.is_some_and(|age| age <= store_age_max);
+        let bucket_age_max = self.config.heartbeat_timeout().saturating_mul(2).max(BUCKET_TIMEOUT);
+        let is_recent = |bucket_age: Option<Millis>| bucket_age.is_some_and(|age| age <= bucket_age_max);
 
         // This node does not query itself, so the tally starts with its own view.
         let is_voter = manifest.is_voter(&self.config.me.voter());
-        let hears_primary = self.follower.hears(suspicion.term, self.now, self.peers, self.config);
+        let hears_primary = self.replica.hears(suspicion.term, self.now, self.peers, self.config);
         let mut hearing_voters = usize::from(is_voter && hears_primary);
-        let mut primary_reaches_store = is_recent(self.follower.primary_store_age(self.now));
+        let mut primary_reaches_bucket = is_recent(self.replica.primary_bucket_age(self.now));
         for (_, response) in suspicion.voter_responses(manifest) {
             hearing_voters += usize::from(response.hears);
-            primary_reaches_store |= is_recent(response.primary_store_age);
+            primary_reaches_bucket |= is_recent(response.primary_bucket_age);
         }
 
         // Where only uploads commit, there is no commit quorum, and one voter suffices.
         let needed = manifest.rule().commit.unwrap_or(1);
-        hearing_voters >= needed && primary_reaches_store
+        hearing_voters >= needed && primary_reaches_bucket
     }
 
     /// Drops the suspicion. The pause before the next check doubles each time, up to the heartbeat interval.
@@ -450,7 +450,7 @@ impl HealthHandler<'_> {
         for (node_id, incarnation) in gone {
             self.nodes.mark_stopped(&node_id);
             self.outbox.report(Report::Deregistered(node_id.clone()));
-            self.outbox.store(Purpose::MarkOther, BucketCall::MarkStopped { node_id, incarnation });
+            self.outbox.call_bucket(Purpose::MarkOther, BucketCall::MarkStopped { node_id, incarnation });
         }
     }
 }

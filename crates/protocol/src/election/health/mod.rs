@@ -12,9 +12,9 @@ use crate::manifest_view::ManifestView;
 use crate::membership::registry::Registry;
 use crate::message::{Message, NodeReport};
 use crate::outbox::Outbox;
-use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
+use crate::replication::replica::Replica;
 use crate::status::QuorumLost;
 use detector::{HearsResponse, Suspected, Suspicion, Verdict};
 use netsy_api::ids::{Incarnation, NodeId, Term};
@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How long the Elector leaves another node's election alone.
 const OTHER_ELECTION_WAIT: Millis = 500;
 /// A node is considered cut off from object storage after this long without a successful response.
-pub(crate) const STORE_TIMEOUT: Millis = 2_000;
+pub(crate) const BUCKET_TIMEOUT: Millis = 2_000;
 
 /// This node's view of its peers' health.
 #[derive(Clone, Debug, Default)]
@@ -129,7 +129,7 @@ struct HealthHandler<'a> {
     manifest: &'a ManifestView,
     log: &'a LocalLog,
     primary: Option<&'a Primary>,
-    follower: &'a Follower,
+    replica: &'a Replica,
     lifecycle: &'a Lifecycle,
     config: &'a Config,
     now: Millis,
@@ -138,7 +138,7 @@ struct HealthHandler<'a> {
 impl Engine {
     /// This node's state, from which the Elector judges its health.
     pub(crate) fn my_report(&self) -> NodeReport {
-        let followed_term = self.follower.target.as_ref().map(|(term, _)| *term);
+        let followed_term = self.replica.target.as_ref().map(|(term, _)| *term);
         NodeReport {
             process: self.config.me.clone(),
             address: self.config.address.clone(),
@@ -146,7 +146,7 @@ impl Engine {
             end: self.log.durable_end(),
             leads: self.primary.as_ref().map(|primary| (primary.term, primary.serves())),
             hears: followed_term.filter(|term| self.hears(*term)),
-            store_age: self.store.age(self.now),
+            bucket_age: self.bucket.age(self.now),
             stopping: self.lifecycle.is_stopping(),
         }
     }
@@ -210,10 +210,10 @@ impl Engine {
             return;
         }
 
-        let primary_store_age =
-            if leads { self.store.age(self.now) } else { self.follower.primary_store_age(self.now) };
+        let primary_bucket_age =
+            if leads { self.bucket.age(self.now) } else { self.replica.primary_bucket_age(self.now) };
         let incarnation = self.config.me.incarnation;
-        self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
+        self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_bucket_age });
     }
 
     /// Records whether the node `from`, which runs the database `incarnation`, still `hears` the suspected Primary. A
@@ -224,19 +224,19 @@ impl Engine {
         query: u64,
         incarnation: Incarnation,
         hears: bool,
-        primary_store_age: Option<u64>,
+        primary_bucket_age: Option<u64>,
     ) {
         if let Some(suspicion) = &mut self.failover.peers.suspicion
             && suspicion.query == query
         {
-            suspicion.responses.insert(from, HearsResponse { incarnation, hears, primary_store_age });
+            suspicion.responses.insert(from, HearsResponse { incarnation, hears, primary_bucket_age });
             self.tick_health();
         }
     }
 
     fn health_handler(&mut self) -> HealthHandler<'_> {
         let voters_elect = self.electorate() == Electorate::Voters;
-        let Self { failover, nodes, outbox, manifest, log, primary, follower, lifecycle, config, now, .. } = self;
+        let Self { failover, nodes, outbox, manifest, log, primary, replica, lifecycle, config, now, .. } = self;
         let Failover { peers, quorum_lost, lock, election, .. } = failover;
         HealthHandler {
             peers,
@@ -249,7 +249,7 @@ impl Engine {
             manifest,
             log,
             primary: primary.as_deref(),
-            follower,
+            replica,
             lifecycle,
             config,
             now: *now,

@@ -126,7 +126,7 @@ impl LockHandler<'_> {
     /// once. They go in the order of their IDs. The Primary, and this node if it is shutting down, go last.
     fn delay_among(&self, candidates: &[NodeId]) -> Millis {
         let me = &self.config.me.node_id;
-        let primary = self.follower.target.as_ref().map(|(_, primary)| &primary.node_id);
+        let primary = self.replica.target.as_ref().map(|(_, primary)| &primary.node_id);
         let this_node_goes_last = primary == Some(me) || self.lifecycle.is_stopping();
 
         let mut delay = 0;

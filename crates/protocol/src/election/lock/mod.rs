@@ -15,7 +15,7 @@ use crate::membership::registry::Registry;
 use crate::message::{ElectorHeartbeat, Message};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
-use crate::replication::follower::Follower;
+use crate::replication::replica::Replica;
 use claim::Claim;
 use netsy_api::ids::{NodeId, Nonce, Session};
 use std::collections::BTreeSet;
@@ -174,7 +174,7 @@ pub(crate) struct LockHandler<'a> {
     random: &'a mut Random,
     outbox: &'a mut Outbox,
     lifecycle: &'a Lifecycle,
-    follower: &'a Follower,
+    replica: &'a Replica,
     config: &'a Config,
     now: Millis,
 }
@@ -215,7 +215,7 @@ impl LockHandler<'_> {
             } else if is_steady && now >= self.failover.lock.next_read {
                 let is_alone = self.nodes.running().count() <= 1;
                 self.failover.lock.next_read = now + self.holder_read_interval(is_alone);
-                self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
+                self.outbox.call_bucket(Purpose::LockRead, BucketCall::ReadLock);
             }
         }
 
@@ -241,7 +241,7 @@ impl LockHandler<'_> {
         let lacks_holder = state.missed_since.is_some() || state.known.is_none();
         let interval = if lacks_holder { READ_MISSED } else { READ };
         self.failover.lock.next_read = self.now + interval;
-        self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
+        self.outbox.call_bucket(Purpose::LockRead, BucketCall::ReadLock);
     }
 
     /// Takes the lock, or challenges its holder, if the holder appears to be gone.
@@ -310,7 +310,7 @@ impl LockHandler<'_> {
     fn write_lock(&mut self, lock: ElectorLock) {
         let expected = self.failover.lock.known.as_ref().map(|lock| lock.nonce);
         let what = BucketCall::SwapLock { expected, lock: Box::new(lock.clone()) };
-        self.outbox.store(Purpose::LockSwap(Box::new(lock)), what);
+        self.outbox.call_bucket(Purpose::LockSwap(Box::new(lock)), what);
     }
 
     /// Renews the lock now, unless a renewal has just succeeded. The Elector must show in this way that it can write to
@@ -351,14 +351,14 @@ impl LockHandler<'_> {
         self.steadiness.disturb(self.now);
 
         // `Lost` means that another write came first, which is no reason to back off.
-        let is_store_failure = *result != BucketResult::Lost;
-        if is_store_failure {
+        let is_bucket_failure = *result != BucketResult::Lost;
+        if is_bucket_failure {
             self.failover.lock.next_claim = self.now + TAKE_RETRY;
         }
 
         self.failover.lock.next_read = self.now;
         if !self.is_reading() {
-            self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
+            self.outbox.call_bucket(Purpose::LockRead, BucketCall::ReadLock);
         }
     }
 
@@ -393,7 +393,7 @@ impl LockHandler<'_> {
         self.manifest.refresh(self.now, self.outbox);
         let is_listing_nodes = self.outbox.in_flight(|purpose| matches!(purpose, Purpose::Nodes));
         if !is_listing_nodes {
-            self.outbox.store(Purpose::Nodes, BucketCall::ListNodes);
+            self.outbox.call_bucket(Purpose::Nodes, BucketCall::ListNodes);
         }
         self.send_heartbeats();
     }
@@ -404,7 +404,7 @@ impl LockHandler<'_> {
         let was_overtaken_by_swap = std::mem::take(&mut state.read_is_stale);
         if was_overtaken_by_swap {
             // Read again: a stale result would make this node give up the lock that it has just taken.
-            self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
+            self.outbox.call_bucket(Purpose::LockRead, BucketCall::ReadLock);
             return LockState::Unknown;
         }
 
@@ -535,8 +535,8 @@ impl LockHandler<'_> {
 
 impl Engine {
     pub(crate) fn lock_handler(&mut self) -> LockHandler<'_> {
-        let Self { failover, steadiness, nodes, manifest, random, outbox, lifecycle, follower, config, now, .. } = self;
-        LockHandler { failover, steadiness, nodes, manifest, random, outbox, lifecycle, follower, config, now: *now }
+        let Self { failover, steadiness, nodes, manifest, random, outbox, lifecycle, replica, config, now, .. } = self;
+        LockHandler { failover, steadiness, nodes, manifest, random, outbox, lifecycle, replica, config, now: *now }
     }
 
     /// Handles the result of a write of the elector lock. An election may have been waiting for that renewal.

@@ -24,7 +24,7 @@ const CATCH_UP_MAX: Millis = 5_000;
 /// How long a Primary that is shutting down waits to delegate elections, before it transfers through the bucket.
 const DELEGATION_WAIT: Millis = 300;
 /// A replica does not wait for its removal if the Primary has not reached object storage for this long.
-const PRIMARY_STORE_AGE_MAX: Millis = 4_000;
+const PRIMARY_BUCKET_AGE_MAX: Millis = 4_000;
 
 const NOT_MARKED: &str = "the registration is not marked as stopped";
 const KEEPS_VOTE: &str =
@@ -249,7 +249,7 @@ impl Engine {
 
         // The Elector and the Primary learn at once that this node is no good successor.
         self.report_to_elector();
-        self.follower_handler().send_alive();
+        self.replica_handler().send_alive();
         self.manifest.refresh(now, &mut self.outbox);
         self.tick_stop();
     }
@@ -346,7 +346,7 @@ impl Engine {
         if let Some(primary) = &self.primary {
             return primary.unuploaded_after();
         }
-        let has_heard_successor = self.follower.primary_store_term > self.lifecycle.last_led;
+        let has_heard_successor = self.replica.primary_bucket_term > self.lifecycle.last_led;
         if has_heard_successor { None } else { self.lifecycle.unuploaded_after }
     }
 
@@ -430,9 +430,9 @@ impl Engine {
 
         // A removal is a write of the manifest. The Primary's heartbeats report when it last reached the bucket, but
         // until a new Primary's first heartbeat, that age is its predecessor's.
-        let follower = &self.follower;
-        let is_age_current = follower.stream.as_ref().is_some_and(|stream| stream.term == follower.primary_store_term);
-        let is_age_excessive = follower.primary_store_age(self.now).is_none_or(|age| age > PRIMARY_STORE_AGE_MAX);
+        let replica = &self.replica;
+        let is_age_current = replica.stream.as_ref().is_some_and(|stream| stream.term == replica.primary_bucket_term);
+        let is_age_excessive = replica.primary_bucket_age(self.now).is_none_or(|age| age > PRIMARY_BUCKET_AGE_MAX);
         let primary_lacks_bucket = self.serving_primary().is_some() && is_age_current && is_age_excessive;
 
         let first_request_had_time = waited >= REPEAT;
@@ -454,7 +454,7 @@ impl Engine {
         }
         self.manifest.refresh(self.now, &mut self.outbox);
 
-        let Some((_, primary)) = &self.follower.target else { return };
+        let Some((_, primary)) = &self.replica.target else { return };
         let me = self.config.me.clone();
         if self.config.may_rest {
             // To rest is to stop as a voter. The Primary allows that if the other voters form a quorum.
@@ -606,7 +606,7 @@ impl Engine {
         self.failover.resign(self.now, &self.config, &mut self.outbox);
         let node_id = self.config.me.node_id.clone();
         let incarnation = self.config.me.incarnation;
-        self.outbox.store(Purpose::MarkSelf, BucketCall::MarkStopped { node_id, incarnation });
+        self.outbox.call_bucket(Purpose::MarkSelf, BucketCall::MarkStopped { node_id, incarnation });
     }
 
     /// Exits once this node's registration is marked as stopped, or schedules a retry of that write.

@@ -2,7 +2,7 @@
 
 use super::user::User;
 use super::{ALICE_PASSWORD, ALLOWED, BAD_TOKEN, Cluster, DENIED, NO_USER, ROOT_PASSWORD, outcome};
-use crate::cluster::archive::files;
+use crate::cluster::repair::files;
 use netsy_api::authpb::permission::Type;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::watch::all_short;

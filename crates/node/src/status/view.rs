@@ -46,10 +46,10 @@ pub struct Progress {
     /// Committed entries that it lacks; `None` if there is no Primary to report the commit index.
     pub lag: Option<u64>,
     /// Entries that it has and that are not uploaded, as far as this node knows.
-    pub unarchived: u64,
+    pub not_uploaded: u64,
     /// The age of the oldest of those entries; zero if there is none, and `None` if this node lacks that entry. It
     /// compares this node's clock with that of the Primary that created the entry.
-    pub unarchived_age: Option<Duration>,
+    pub not_uploaded_age: Option<Duration>,
 }
 
 /// The revisions that the bucket can restore.
@@ -75,7 +75,7 @@ pub struct BucketView {
     /// seconds.
     pub answered: Option<Duration>,
     /// The current fault or outage, if any.
-    pub trouble: Option<String>,
+    pub fault: Option<String>,
     /// The last uploaded entry that this node knows of.
     pub last_index: LogIndex,
     /// The revision at that entry.
@@ -90,7 +90,7 @@ pub struct BucketView {
 
 /// A summary of the cluster, for the status page and `netsy status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Overview {
+pub struct StatusView {
     /// Roles, settings and nodes.
     pub cluster: ClusterView,
     /// The progress of each of the cluster's nodes, in the same order; `None` if this node does not know it.
@@ -109,7 +109,7 @@ pub struct Overview {
 
 impl Node {
     /// Returns a summary of the cluster.
-    pub async fn overview(&self) -> Overview {
+    pub async fn status_view(&self) -> StatusView {
         let node = &self.0;
         let (snapshots, primary) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
         let primary = primary.as_ref();
@@ -135,7 +135,7 @@ impl Node {
         let logged = node.local.uploaded();
         let health = &node.health;
         let keys = node.state.store.read().live_key_count() as u64;
-        Overview {
+        StatusView {
             progress,
             committed: status.committed,
             quorum_late: node
@@ -146,8 +146,8 @@ impl Node {
                 .or(primary.map(PrimaryView::quorum_late)),
             elections,
             bucket: BucketView {
-                answered: status.store_age.map(Duration::from_millis),
-                trouble: health.faults.of_bucket().or_else(|| health.outage()),
+                answered: status.bucket_age.map(Duration::from_millis),
+                fault: health.faults.of_bucket().or_else(|| health.outage()),
                 last_index: logged.last_index,
                 revision: logged.revision,
                 snapshots,
@@ -195,13 +195,13 @@ pub(super) async fn progress_of(
     let age = oldest.map(|made| Duration::from_millis(unix_millis().0.saturating_sub(made.0).max(0) as u64));
     let progress = names.iter().map(|name| {
         let (held, known_by) = durable_index(node, status, primary, name)?;
-        let unarchived = held.0.saturating_sub(logged.last_index.0);
+        let not_uploaded = held.0.saturating_sub(logged.last_index.0);
         Some(Progress {
             held,
             known_by,
             lag: primary.is_some().then(|| status.committed.0.saturating_sub(held.0)),
-            unarchived,
-            unarchived_age: if unarchived == 0 { Some(Duration::ZERO) } else { age },
+            not_uploaded,
+            not_uploaded_age: if not_uploaded == 0 { Some(Duration::ZERO) } else { age },
         })
     });
     progress.collect()

@@ -1,5 +1,6 @@
 //! Following a Primary (R7, R8) and loading the object log (section 5).
 
+use crate::bucket_health::BucketHealth;
 use crate::command::{BucketCall, Command};
 use crate::config::{Config, Millis};
 use crate::election::health::Peers;
@@ -15,7 +16,6 @@ use crate::replication::local_log::LocalLog;
 use crate::replication::log_handler::Rejected;
 use crate::replication::watch_floor::WatchFloor;
 use crate::replication::{rules, truncation};
-use crate::store_health::StoreHealth;
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
 
@@ -38,7 +38,7 @@ pub(crate) struct Stream {
 
 /// A replica's replication state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Follower {
+pub(crate) struct Replica {
     /// The newest term that this node knows of, and its Primary.
     pub(crate) target: Option<(Term, ProcessId)>,
     pub(crate) stream: Option<Stream>,
@@ -52,9 +52,9 @@ pub(crate) struct Follower {
     /// The index in the last receipt sent on this stream.
     pub(super) receipted: LogIndex,
     /// The time since the Primary last reached object storage, and when that was reported.
-    pub(crate) primary_store: Option<(u64, Millis)>,
+    pub(crate) primary_bucket: Option<(u64, Millis)>,
     /// The term of the Primary that reported it.
-    pub(crate) primary_store_term: Term,
+    pub(crate) primary_bucket_term: Term,
     /// The Primary has delegated snapshots to this node.
     pub(crate) snapshots: bool,
     /// After a failed snapshot, this node delegates snapshots until then.
@@ -72,7 +72,7 @@ pub(crate) struct Follower {
     lost_commits: Option<RangeInclusive<LogIndex>>,
 }
 
-impl Follower {
+impl Replica {
     /// Stops following a Primary of a term below `term`, which is now promised or known to exist.
     pub(crate) fn leave_old_primary(&mut self, term: Term, outbox: &mut Outbox) {
         if let Some(stream) = self.stream.take_if(|s| s.term < term) {
@@ -113,18 +113,18 @@ impl Follower {
     }
 
     /// The time since the Primary last reached object storage, according to its heartbeats.
-    pub(crate) fn primary_store_age(&self, now: Millis) -> Option<u64> {
-        self.primary_store.map(|(age, at)| age.saturating_add(now.saturating_sub(at)))
+    pub(crate) fn primary_bucket_age(&self, now: Millis) -> Option<u64> {
+        self.primary_bucket.map(|(age, at)| age.saturating_add(now.saturating_sub(at)))
     }
 }
 
 /// Keeps a replica connected: opens its stream, sends its heartbeats and starts loads of the object log.
 pub(crate) struct ReplicaHandler<'a> {
-    follower: &'a mut Follower,
+    replica: &'a mut Replica,
     outbox: &'a mut Outbox,
     log: &'a LocalLog,
     lifecycle: &'a Lifecycle,
-    store: &'a StoreHealth,
+    bucket: &'a BucketHealth,
     watches: &'a WatchFloor,
     is_primary: bool,
     config: &'a Config,
@@ -133,49 +133,49 @@ pub(crate) struct ReplicaHandler<'a> {
 
 impl ReplicaHandler<'_> {
     pub(crate) fn tick(&mut self) {
-        if let Some(stream) = &self.follower.stream
+        if let Some(stream) = &self.replica.stream
             && self.now.saturating_sub(stream.last_heard) > self.config.heartbeat_timeout()
         {
-            self.follower.close_stream(self.now + RETRY, self.outbox);
+            self.replica.close_stream(self.now + RETRY, self.outbox);
         }
-        if self.follower.load_wanted && self.follower.load.is_none() && self.follower.stream.is_none() {
-            self.follower.load = Some(self.outbox.store(Purpose::Load(None), BucketCall::LoadLog));
+        if self.replica.load_wanted && self.replica.load.is_none() && self.replica.stream.is_none() {
+            self.replica.load = Some(self.outbox.call_bucket(Purpose::Load(None), BucketCall::LoadLog));
         }
         self.follow();
-        if self.follower.stream.as_ref().is_some_and(|s| s.welcomed) && self.now >= self.follower.next_alive {
+        if self.replica.stream.as_ref().is_some_and(|s| s.welcomed) && self.now >= self.replica.next_alive {
             self.send_alive();
         }
     }
 
     pub(crate) fn send_alive(&mut self) {
-        self.follower.next_alive = self.now + self.config.settings.heartbeat_interval;
-        let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
+        self.replica.next_alive = self.now + self.config.settings.heartbeat_interval;
+        let Some(stream) = self.replica.stream.as_ref().filter(|s| s.welcomed) else { return };
         let alive = ReplicaHeartbeat {
             watch_lowest: self.watches.lowest(),
             watch_floor: self.watches.floor(),
             stopping: self.lifecycle.is_stopping(),
-            no_snapshots: self.follower.no_snapshots(self.now),
-            building: self.follower.building,
+            no_snapshots: self.replica.no_snapshots(self.now),
+            building: self.replica.building,
         };
         self.outbox.push(Command::ToPrimary { stream: stream.id, frame: ToPrimary::Alive(alive) });
     }
 
     /// Reports a change in whether the state is being built from a snapshot. Receipts show only durability.
     pub(crate) fn on_building(&mut self, building: bool) {
-        if std::mem::replace(&mut self.follower.building, building) != building {
+        if std::mem::replace(&mut self.replica.building, building) != building {
             self.send_alive();
         }
     }
 
     /// Opens a stream to the Primary of the newest term, if there is none.
     fn follow(&mut self) {
-        let is_loading = self.follower.load.is_some() || self.follower.load_wanted;
-        let is_backing_off = self.now < self.follower.retry_at;
-        if self.is_primary || self.follower.stream.is_some() || is_loading || is_backing_off {
+        let is_loading = self.replica.load.is_some() || self.replica.load_wanted;
+        let is_backing_off = self.now < self.replica.retry_at;
+        if self.is_primary || self.replica.stream.is_some() || is_loading || is_backing_off {
             return;
         }
 
-        let Some((term, primary)) = self.follower.target.clone() else { return };
+        let Some((term, primary)) = self.replica.target.clone() else { return };
         let is_below_promise = !may_accept(term, self.log.promised(), self.config.mutant);
         if primary.node_id == self.config.me.node_id || is_below_promise {
             return;
@@ -189,20 +189,20 @@ impl ReplicaHandler<'_> {
             promised: self.log.promised(),
             runs: self.log.runs().clone(),
             stopping: self.lifecycle.is_stopping(),
-            may_load: !self.follower.loaded && !self.lifecycle.is_stopping() && !self.store.is_failing(),
-            building: self.follower.building,
+            may_load: !self.replica.loaded && !self.lifecycle.is_stopping() && !self.bucket.is_failing(),
+            building: self.replica.building,
         };
-        self.follower.stream =
+        self.replica.stream =
             Some(Stream { id, term, primary: primary.clone(), welcomed: false, last_heard: self.now });
         self.outbox.push(Command::Follow { stream: id, primary: primary.node_id, hello: Box::new(hello) });
     }
 
     pub(crate) fn on_loaded(&mut self, result: &BucketResult) {
-        self.follower.load = None;
-        self.follower.load_wanted = false;
+        self.replica.load = None;
+        self.replica.load_wanted = false;
         // Set after a failure too, because the Primary may still have all the entries.
-        self.follower.loaded = true;
-        self.follower.retry_at = match result {
+        self.replica.loaded = true;
+        self.replica.retry_at = match result {
             BucketResult::Loaded(_) => self.now,
             _ => self.now + RETRY_MAX,
         };
@@ -211,27 +211,27 @@ impl ReplicaHandler<'_> {
 }
 
 impl Engine {
-    pub(crate) fn follower_handler(&mut self) -> ReplicaHandler<'_> {
-        let Self { follower, outbox, log, lifecycle, store, watches, primary, config, now, .. } = self;
+    pub(crate) fn replica_handler(&mut self) -> ReplicaHandler<'_> {
+        let Self { replica, outbox, log, lifecycle, bucket, watches, primary, config, now, .. } = self;
         let is_primary = primary.is_some();
         let now = *now;
-        ReplicaHandler { follower, outbox, log, lifecycle, store, watches, is_primary, config, now }
+        ReplicaHandler { replica, outbox, log, lifecycle, bucket, watches, is_primary, config, now }
     }
 
     /// After [`Command::Halt`]: the committed entries that this node has and the cluster's log lacks (R7).
     /// `None` if the engine halted for another reason.
     pub fn lost_commits(&self) -> Option<RangeInclusive<LogIndex>> {
-        self.follower.lost_commits.clone()
+        self.replica.lost_commits.clone()
     }
 
     pub(crate) fn hears(&self, term: Term) -> bool {
-        self.follower.hears(term, self.now, &self.failover.peers, &self.config)
+        self.replica.hears(term, self.now, &self.failover.peers, &self.config)
     }
 
     pub(crate) fn on_stream_closed(&mut self, stream: StreamId) {
-        if self.follower.stream.as_ref().is_some_and(|s| s.id == stream) {
-            self.follower.stream = None;
-            self.follower.back_off(self.now, &mut self.random);
+        if self.replica.stream.as_ref().is_some_and(|s| s.id == stream) {
+            self.replica.stream = None;
+            self.replica.back_off(self.now, &mut self.random);
         }
         if let Some(primary) = &mut self.primary {
             primary.on_replica_gone(stream);
@@ -239,7 +239,7 @@ impl Engine {
     }
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
-        let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) else {
+        let Some(current) = self.replica.stream.as_mut().filter(|s| s.id == stream) else {
             if let ToReplica::Append(append) = frame
                 && let Some(after) = truncation::against_closed_stream(&self.log, &append, self.config.mutant)
             {
@@ -258,16 +258,16 @@ impl Engine {
             }
             ToReplica::Refused { higher, .. } => {
                 let known = current.term;
-                self.follower.close_stream(self.now, &mut self.outbox);
-                self.follower.back_off(self.now, &mut self.random);
+                self.replica.close_stream(self.now, &mut self.outbox);
+                self.replica.back_off(self.now, &mut self.random);
                 if let Some(higher) = higher.filter(|higher| *higher > known) {
                     self.manifest.refresh_for(self.now, higher, &mut self.outbox);
                 }
             }
             ToReplica::LoadObjectLog => {
-                self.follower.close_stream(self.now, &mut self.outbox);
-                self.follower.load_wanted = true;
-                self.follower_handler().tick();
+                self.replica.close_stream(self.now, &mut self.outbox);
+                self.replica.load_wanted = true;
+                self.replica_handler().tick();
             }
             ToReplica::Welcome(welcome) => self.on_welcome(welcome),
             ToReplica::Append(append) => self.on_append(append),
@@ -276,43 +276,43 @@ impl Engine {
     }
 
     fn on_welcome(&mut self, welcome: Welcome) {
-        let Some(stream) = self.follower.stream.clone() else { return };
+        let Some(stream) = self.replica.stream.clone() else { return };
         let ours = stream.term == welcome.term && stream.primary.session == welcome.session && !stream.welcomed;
         if !ours || !self.promise_handler().accepts(welcome.term) {
-            return self.follower.close_stream(self.now + RETRY, &mut self.outbox);
+            return self.replica.close_stream(self.now + RETRY, &mut self.outbox);
         }
-        self.follower.backoff = 0;
-        self.follower.loaded = false;
+        self.replica.backoff = 0;
+        self.replica.loaded = false;
         self.witness.trusted_in = Term(0);
         match self.log_handler().reconcile(&welcome) {
             Ok(()) => {}
-            Err(Rejected::Mismatch) => return self.follower.close_stream(self.now + RETRY_MAX, &mut self.outbox),
+            Err(Rejected::Mismatch) => return self.replica.close_stream(self.now + RETRY_MAX, &mut self.outbox),
             Err(rejected) => return self.end_if_diverged(rejected),
         }
         self.failover.peers.up(&stream.primary.node_id);
-        self.follower_handler().send_alive();
-        self.witness.request_stamp(&self.follower, &self.config, &mut self.outbox);
+        self.replica_handler().send_alive();
+        self.witness.request_stamp(&self.replica, &self.config, &mut self.outbox);
         self.log_handler().send_receipt();
-        self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
+        self.reads.release(&self.log, &self.replica, self.primary.as_deref(), &self.config, &mut self.outbox);
         self.reads.repeat_at_once();
         self.request_read_index();
     }
 
     fn on_append(&mut self, append: Append) {
-        let following = self.follower.stream.as_ref().is_some_and(|s| s.welcomed && s.term == append.term);
+        let following = self.replica.stream.as_ref().is_some_and(|s| s.welcomed && s.term == append.term);
         if !following || !self.promise_handler().accepts(append.term) {
-            return self.follower.close_stream(self.now + RETRY, &mut self.outbox);
+            return self.replica.close_stream(self.now + RETRY, &mut self.outbox);
         }
         if let Err(rejected) = self.log_handler().append(&append) {
             self.end_if_diverged(rejected);
-            self.follower.close_stream(self.now + RETRY, &mut self.outbox);
+            self.replica.close_stream(self.now + RETRY, &mut self.outbox);
         }
     }
 
     /// R22: the entries conflict as if their terms differed (R7).
     pub(crate) fn on_term_reused(&mut self, source: LogSource, term: Term, first: LogIndex) {
         let is_current = match source {
-            LogSource::Primary(stream) => self.follower.stream.as_ref().is_some_and(|s| s.id == stream),
+            LogSource::Primary(stream) => self.replica.stream.as_ref().is_some_and(|s| s.id == stream),
             LogSource::Bucket(call) => {
                 self.load_of(call).is_some_and(|taking_over| self.wants_piece(call, taking_over))
             }
@@ -337,7 +337,7 @@ impl Engine {
                 self.outbox.push(Command::Rebuild(why));
             }
             Rejected::LostCommits(entries, why) => {
-                self.follower.lost_commits = Some(entries);
+                self.replica.lost_commits = Some(entries);
                 self.halt(why);
             }
         }
@@ -357,16 +357,16 @@ impl Engine {
     fn wants_piece(&self, call: CallId, taking_over: Option<Term>) -> bool {
         let is_current = match taking_over {
             Some(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.uploads()),
-            None => self.follower.load == Some(call) && self.primary.is_none(),
+            None => self.replica.load == Some(call) && self.primary.is_none(),
         };
-        is_current && self.follower.refused != Some(call)
+        is_current && self.replica.refused != Some(call)
     }
 
     /// Handles a piece of the object log that a replica or a Primary-elect has read.
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
         // Without the bucket, the piece is from a peer.
         if !self.lacks_bucket() && !self.witness.unregistered {
-            self.store.record_success(self.now);
+            self.bucket.record_success(self.now);
         }
         let Some(taking_over) = self.load_of(call) else { return };
         if !self.wants_piece(call, taking_over) {
@@ -404,7 +404,7 @@ impl Engine {
             self.end_if_diverged(rejected);
             // Pieces that were already read may arrive before the load is cancelled, and must be rejected too. Their
             // predecessor would be looked up in the local log, which lacks the rejected entries.
-            self.follower.refused = Some(call);
+            self.replica.refused = Some(call);
             self.outbox.push(Command::Abandon(call));
         } else if let Some(index) = rules::applicable_after_load(&self.log, taking_over.is_none(), self.config.mutant) {
             self.log_handler().apply(index);
@@ -413,7 +413,7 @@ impl Engine {
 
     pub(crate) fn on_elected(&mut self, term: Term, primary: ProcessId) {
         let mine = primary == self.config.me;
-        let news = self.follower.target.as_ref().is_none_or(|(known, _)| *known < term);
+        let news = self.replica.target.as_ref().is_none_or(|(known, _)| *known < term);
         // Step down before the manifest is read, so that waiting requests can go to the new Primary at once.
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
             self.step_down();

@@ -1,16 +1,16 @@
 //! Whether this node can reach object storage (section 4). Only liveness depends on it.
 
 use crate::config::Millis;
-use crate::election::health::STORE_TIMEOUT;
+use crate::election::health::BUCKET_TIMEOUT;
 use crate::event::BucketResult;
 
 /// Requests that have failed for this long are an outage.
 const FAILING_MAX: Millis = 1_000;
 /// So is this much time without a response, as every node reads the manifest every two seconds.
-pub(crate) const SILENCE_MAX: Millis = 3_000;
+const SILENCE_MAX: Millis = 3_000;
 
 #[derive(Default)]
-pub(crate) struct StoreHealth {
+pub(crate) struct BucketHealth {
     started: Millis,
     last_success: Option<Millis>,
     /// Recent on a healthy Elector, unless the cluster is steady.
@@ -21,7 +21,7 @@ pub(crate) struct StoreHealth {
     recovered_at: Option<Millis>,
 }
 
-impl StoreHealth {
+impl BucketHealth {
     pub(crate) fn new(now: Millis) -> Self {
         Self { started: now, ..Self::default() }
     }
@@ -33,7 +33,7 @@ impl StoreHealth {
 
     /// Whether nothing has succeeded for so long that another node should upload instead.
     pub(crate) fn is_unreachable(&self, now: Millis) -> bool {
-        self.silent_for(now) > 2 * STORE_TIMEOUT
+        self.silent_for(now) > 2 * BUCKET_TIMEOUT
     }
 
     /// Whether requests succeed, and one has since a Primary that [is unreachable](Self::is_unreachable) first failed.
@@ -105,5 +105,5 @@ impl StoreHealth {
 }
 
 fn is_recent(at: Option<Millis>, now: Millis) -> bool {
-    at.is_some_and(|at| now.saturating_sub(at) <= STORE_TIMEOUT)
+    at.is_some_and(|at| now.saturating_sub(at) <= BUCKET_TIMEOUT)
 }
