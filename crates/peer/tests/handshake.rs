@@ -40,9 +40,17 @@ async fn a_valid_hello_is_welcomed() {
 }
 
 #[tokio::test]
+async fn a_release_before_0_5_is_refused_with_its_name_and_the_remedy() {
+    let node = Setup::new("b").start().await;
+    let refusal = refused(&node, Hello { software: "netsy 0.4.0".into(), ..hello("a", "b") }).await;
+    assert!(refusal.text.contains("a runs \"netsy 0.4.0\"") && refusal.text.contains("upgrade it"), "{refusal:?}");
+    assert!(node.peers.connected().is_empty());
+}
+
+#[tokio::test]
 async fn an_unsupported_version_is_refused_with_both_version_ranges() {
     let node = Setup::new("b").start().await;
-    for (min, max) in [(VERSION_MAX + 1, 9), (0, 0), (7, 2)] {
+    for (min, max) in [(VERSION_MAX + 1, 9), (1, 1), (0, 0), (7, 2)] {
         let mut other = hello("a", "b");
         other.version_min = min;
         other.version_max = max;
@@ -277,7 +285,7 @@ async fn fake_peer(answer: SessionFrame) -> String {
 #[tokio::test]
 async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
     let sound = Welcome {
-        version: 1,
+        version: VERSION_MAX,
         node_id: "b".into(),
         incarnation: vec![1; 16].into(),
         session: vec![2; 16].into(),
@@ -312,6 +320,8 @@ async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
     assert!(matches!(error, DialError::Version { .. }), "{error}");
     let error = dial(welcome(|w| w.node_id = "c".into())).await;
     assert!(matches!(&error, DialError::Refused { text, .. } if text.contains("not b")), "{error}");
+    let error = dial(welcome(|w| w.software = "netsy 0.4.0".into())).await;
+    assert!(error.to_string().contains("b runs \"netsy 0.4.0\""), "{error}");
     let error = dial(welcome(|w| w.session = Bytes::new())).await;
     assert!(matches!(error, DialError::Greeting { .. }), "{error}");
     let error = dial(SessionFrame { kind: None }).await;
@@ -321,13 +331,13 @@ async fn a_handshake_response_with_a_wrong_version_or_node_id_fails_the_dial() {
     assert!(node.peers.connected().is_empty());
 }
 
-/// The request that a node forwards to a peer whose Welcome selects `version`.
-async fn forwarded_in(version: u32) -> Forward {
+/// The request that a node forwards to a peer.
+async fn forwarded() -> Forward {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let node = Setup::new("a").start().await;
     node.peers.set_addresses([(node_id("b"), listener.local_addr().expect("an address").to_string())]);
     let welcome = Welcome {
-        version,
+        version: VERSION_MAX,
         node_id: "b".into(),
         incarnation: vec![1; 16].into(),
         session: vec![2; 16].into(),
@@ -367,9 +377,8 @@ async fn forwarded_in(version: u32) -> Forward {
 }
 
 #[tokio::test]
-async fn a_node_of_version_1_is_sent_no_trace() {
-    assert!(forwarded_in(1).await.trace.is_empty());
-    assert_eq!(forwarded_in(2).await.trace["traceparent"], "00-1-2-01");
+async fn a_forwarded_request_carries_its_trace() {
+    assert_eq!(forwarded().await.trace["traceparent"], "00-1-2-01");
 }
 
 #[tokio::test]

@@ -58,37 +58,6 @@ async fn large_responses_arrive_complete_and_do_not_block_others() {
     }
 }
 
-/// A raw client plays a node of an earlier release.
-#[tokio::test]
-async fn an_oversized_response_fails_for_a_peer_that_does_not_support_parts() {
-    let b = responder().await;
-    let client = RawClient::connect(b.peers.addr()).await;
-    let (frame, _send, _body) = client.session(framed(&hello_frame(hello("a", "b")))).await.expect("an answer");
-    assert!(matches!(frame.kind, Some(session_frame::Kind::Welcome(Welcome { version: 1, .. }))));
-    let (response, mut calls) = client.open("Calls").await;
-    let mut responses = None;
-    let mut response = Some(response);
-    for (id, length) in [(1, PART_BYTES + 1), (2, MESSAGE_BYTES_MAX)] {
-        let forward = Forward { body: length.to_string().into(), timeout_us: 30_000_000, ..Forward::default() };
-        let call_message = CallRequest { id, kind: Some(call_request::Kind::Forward(forward)) };
-        calls.send_data(framed(&call_message), false).expect("open");
-        if let Some(response) = response.take() {
-            responses = Some(response.await.expect("open").into_body());
-        }
-        let answer: CallResponse = raw::read(responses.as_mut().expect("open")).await.expect("an answer");
-        let Some(call_response::Kind::Forwarded(Forwarded { outcome: Some(outcome) })) = answer.kind else {
-            panic!("a part, or nothing");
-        };
-        match outcome {
-            forwarded::Outcome::Answer(bytes) => assert!(id == 1 && bytes == long(length)),
-            forwarded::Outcome::Status(status) => {
-                assert!(id == 2 && status.message.contains("cannot be forwarded"), "{status:?}");
-            }
-            other => panic!("{other:?}"),
-        }
-    }
-}
-
 /// Starts a fake peer that sends the first part of a response at once, and the rest after `pause`.
 async fn slow(pause: Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -123,8 +123,8 @@ fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse, warn
          Kept: everything up to {} at least.\n\
          Lost: later writes that were only on the lost disks, although clients saw them succeed. At most, that is \
          everything acknowledged between that entry and the loss of the quorum, including later terms if the remaining \
-         log is of an older term. The revision then jumps and the history is compacted, so watchers relist; restart them \
-         only if a node logs revision_not_bumped. A lost data directory that returns is quarantined, not merged.\n\
+         log is of an older term. The revision then jumps and the history is compacted, so watchers relist. \
+         A lost data directory that returns is quarantined, not merged.\n\
          \n\
          {warnings}\
          Nothing was done. If you can bring the disks back, do that instead. To continue without them:\n\

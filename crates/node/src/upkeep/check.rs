@@ -171,7 +171,7 @@ impl BucketChecker {
             }
             Ok(Some(occurrence)) => {
                 if status.conditions_ignored.is_none() {
-                    tracing::error!(event = "bucket_conditions_ignored", %occurrence, "the store ignores write conditions");
+                    tracing::error!(event = "bucket_conditions_ignored", finding = %occurrence, "the store ignores write conditions");
                 }
                 status.conditions_ignored = Some(occurrence);
             }

@@ -22,8 +22,8 @@ pub fn framed_bytes(bytes: &[u8]) -> Bytes {
 /// A valid Hello.
 pub fn hello(from: &str, to: &str) -> Hello {
     Hello {
-        version_min: 1,
-        version_max: 1,
+        version_min: 2,
+        version_max: 2,
         cluster_id: super::CLUSTER.to_owned(),
         node_id: from.to_owned(),
         incarnation: vec![1; 16].into(),

@@ -203,7 +203,7 @@ impl Attempt {
     }
 
     /// Like [`Self::disk`], but a node of a cluster below its own feature level depends on the bucket, through which it
-    /// finds older nodes (R33).
+    /// finds older nodes.
     fn usable_disk(&self) -> Disk {
         let is_below_level =
             self.cache.as_ref().is_some_and(|cache| cache.manifest.feature_level() < FeatureLevel::MIN);
@@ -382,7 +382,7 @@ impl Attempt {
 
         // This precedes the opening of the database, which may migrate it: after a refusal, the earlier binary must start.
         if !self.is_rebuilt {
-            self.limit().run(older_nodes::check(&self.settings, &access.store)).await?;
+            self.limit().run(older_nodes::check(&self.settings, &access.store, view)).await?;
         }
         self.open_database().await?;
 

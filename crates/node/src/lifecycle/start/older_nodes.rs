@@ -1,7 +1,8 @@
-//! Keeps a starting process from raising the feature level under a live node that cannot follow (R33).
+//! Keeps a starting process from raising the feature level under a live node that cannot follow (decision 0046).
 //!
 //! A registration is no evidence of life, because a node that is killed never marks its own as stopped.
 
+use super::facts::BucketView;
 use super::owner::{POLL_INTERVAL, challenge_lock};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::lifecycle::settings::NodeSettings;
@@ -28,11 +29,14 @@ struct Responder {
 }
 
 /// Fails if the cluster is below [`FeatureLevel::MIN`], and the settings or a live node need it to stay there.
-pub(super) async fn check(settings: &NodeSettings, store: &ManifestStore) -> Result<(), StartFailure> {
-    let manifest = store.newest();
+pub(super) async fn check(
+    settings: &NodeSettings,
+    store: &ManifestStore,
+    view: &BucketView,
+) -> Result<(), StartFailure> {
     let max = settings.feature_level_max;
 
-    if let Some(level) = manifest.as_ref().map(ClusterManifest::feature_level)
+    if let Some(level) = view.manifest.as_ref().map(ClusterManifest::feature_level)
         && level >= FeatureLevel::MIN
     {
         if level > max {
@@ -49,14 +53,18 @@ pub(super) async fn check(settings: &NodeSettings, store: &ManifestStore) -> Res
     if max < FeatureLevel::MIN {
         return Err(Refusal::LevelTooLow(max).into());
     }
-    refuse_live_older_node(settings, store).await
+    refuse_live_older_node(settings, store, view.registrations.clone()).await
 }
 
 /// Probes the nodes that accept only lower levels. If one of them holds the elector lock, waits for it to answer a challenge.
-async fn refuse_live_older_node(settings: &NodeSettings, store: &ManifestStore) -> Result<(), StartFailure> {
+async fn refuse_live_older_node(
+    settings: &NodeSettings,
+    store: &ManifestStore,
+    registrations: Vec<Registration>,
+) -> Result<(), StartFailure> {
     let mut challenge: Option<(ElectorLock, Instant)> = None;
+    let mut older = registrations;
     loop {
-        let mut older = store.registrations().await?;
         older.retain(|node| !node.stopped && !node.is_removed() && node.feature_level_max() < FeatureLevel::MIN);
         if older.is_empty() {
             return Ok(());
@@ -86,6 +94,7 @@ async fn refuse_live_older_node(settings: &NodeSettings, store: &ManifestStore) 
         }
 
         tokio::time::sleep(POLL_INTERVAL).await;
+        older = store.registrations().await?;
     }
 }
 

@@ -88,7 +88,7 @@ impl Facts {
             (Bucket::Usable, _) => self.plan_with_bucket(is_current),
             // A voter, or a node that already serves, outlasts any other trouble with the bucket.
             (_, Disk::Voter | Disk::Serving) if is_current => StartPlan::FromDisk,
-            // A follower outlasts only an outage.
+            // A replica outlasts only an outage.
             (Bucket::Silent, Disk::Replica) if is_current => StartPlan::FromDisk,
             // For a node that depends on the bucket, rejected requests most likely mean a mistake in its settings.
             (Bucket::Refusing, _) => StartPlan::Refuse,
