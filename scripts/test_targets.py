@@ -13,6 +13,7 @@ from tree_sitter import Language, Node, Parser
 
 PARSER = Parser(Language(tree_sitter_rust.language()))
 TABLE = Path("scripts/suite-modules")
+CORE_TESTS = Path("scripts/core-tests")
 
 TEST = re.compile(r"#\[(?:\w+::)?test\b")
 PATH = re.compile(r'#\[path = "([^"]+)"\]')
@@ -51,9 +52,9 @@ class Row:
 
 
 def suites_of(test: Test, rows: list[Row]) -> set[str]:
-    """The suites that run `test`, as `scripts/test` selects them.
+    """The suites that run `test`, as `scripts/test` selects them. "core" also stands for processes.
 
-    >>> rows = [Row("stores", "e2e", "real"), Row("large", "e2e", "suite_large"), Row("crash", "e2e", "kill", "core")]
+    >>> rows = [Row("stores", "e2e", "real"), Row("large", "e2e", "suite_large"), Row("crash", "e2e", "kill", "also")]
     >>> def suites(*test: str) -> list[str]:
     ...     return sorted(suites_of(Test(*test), rows))
     >>> suites("e2e", "a::real_name"), suites("e2e", "real::a"), suites("e2e", "real::suite_large::a")
@@ -72,7 +73,7 @@ def suites_of(test: Test, rows: list[Row]) -> set[str]:
             suites &= {row.suite}
 
     is_enabled = all(HOLDS_IN_CORE.fullmatch(condition) for condition in CONDITION.findall(test.attributes))
-    if is_enabled and all(row.also == "core" for row in matching):
+    if is_enabled and all(row.also == "also" for row in matching):
         suites.add("core")
     return suites
 
@@ -151,6 +152,11 @@ def suite_problems(tests: list[Test]) -> Iterator[tuple[Path, str]]:
             yield TABLE, f"scripts/test has no suite {row.suite} that runs its modules: correct the name or the suite"
         if not any(test.target == row.target and row.matches(test) for test in tests):
             yield TABLE, f"the target {row.target} has no test in {row.module}: correct or remove that line"
+
+    shared = [test.name for test in tests if test.target == "e2e" and "core" in suites_of(test, rows)]
+    for line in CORE_TESTS.read_text(encoding="utf-8").splitlines():
+        if not line.startswith("#") and not any(line in name for name in shared):
+            yield CORE_TESTS, f"core can run no end-to-end test named {line}: correct or remove that line"
 
 
 def problems() -> Iterator[tuple[Path, str]]:
