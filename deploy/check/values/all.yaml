@@ -137,7 +137,7 @@ serviceAccount:
     eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/netsy
 env:
   - name: NETSY_FEATURE_LEVEL_MAX
-    value: "1"
+    value: "6"
   - name: SSL_CERT_FILE
     value: /etc/store-ca/ca.crt
 envFrom:
