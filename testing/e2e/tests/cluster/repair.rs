@@ -231,8 +231,9 @@ async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, ab
     client.put("k", "acknowledged-value").await;
     assert!(client.get("k").await.is_some());
 
-    // The witness records the commit on another thread.
-    let index = client.status().await.expect("a status").raft_applied_index;
+    // The witness records the commit on another thread. etcd's index also counts an entry for each term.
+    let reported = client.status().await.expect("a status");
+    let index = reported.raft_applied_index - reported.raft_term;
     let mark = nodes.node(witness).database_dir().join("commit-mark");
     eventually("the commit mark", || fs::read(&mark).expect("read").starts_with(&index.to_be_bytes())).await;
 
