@@ -41,7 +41,7 @@ fn encode(node: &str) -> Bytes {
         AuthChange::GrantRole { user: "app".into(), role: "writer".into() },
         AuthChange::AddRole { name: "deleted".into() },
         AuthChange::DeleteRole { name: "deleted".into() },
-        AuthChange::Enable,
+        AuthChange::Enable { token_key: TOKEN_KEY.into() },
     ];
     let mut store = Store::new(StoreConfig::default());
     let entries = changes.map(|change| {
@@ -214,9 +214,7 @@ fn the_fixtures_decode_to_their_users_and_roles() {
 fn the_encoding_of_users_and_roles_is_unchanged() {
     let [stored, current] =
         [fixture(GRANTS_PATH), encode("n1")].map(|bytes| decode_chunk(&bytes).expect("decode").entries);
-    // The fixture's last entry also has a token key.
-    let last = stored.len() - 1;
-    assert_eq!(stored[..last], current[..last]);
+    assert_eq!(stored, current);
 }
 
 fn check_fixture(path: &str) {

@@ -57,7 +57,7 @@ fn revoke(role: &str, key: &'static str, end: &'static str) -> AuthChange {
 }
 
 fn enable() -> AuthChange {
-    AuthChange::Enable
+    AuthChange::Enable { token_key: "key".into() }
 }
 
 fn alice() -> Caller {

@@ -11,7 +11,11 @@ use prost::Message;
 /// A change to the auth state. Passwords are already hashed.
 #[derive(Clone, PartialEq)]
 pub enum AuthChange {
-    Enable,
+    /// `token_key` must be random. This release ignores it, but a node of 0.5.0 that has not yet seen the cluster's feature
+    /// level would accept any token under an empty key.
+    Enable {
+        token_key: Bytes,
+    },
     Disable,
     /// Without a hash, the user can only authenticate by certificate.
     AddUser {
@@ -59,14 +63,14 @@ impl AuthState {
         let set_user = |name: &str, user: &User| self.user_records(name, Some(user));
 
         let mut records = match change {
-            AuthChange::Enable if self.is_enabled() => return Ok(vec![]),
+            AuthChange::Enable { .. } if self.is_enabled() => return Ok(vec![]),
             AuthChange::Disable if !self.is_enabled() => return Ok(vec![]),
-            AuthChange::Enable => {
+            AuthChange::Enable { token_key } => {
                 let root = self.user(ROOT).map_err(|_| AuthError::RootUserMissing)?;
                 ensure(root.roles.iter().any(|role| role == ROOT), AuthError::RootRoleMissing)?;
                 let revision = self.revision();
                 settings =
-                    AuthSettings { enabled: true, revision, enabled_revision: revision, ..AuthSettings::default() };
+                    AuthSettings { enabled: true, revision, enabled_revision: revision, token_key: token_key.clone() };
                 vec![]
             }
             AuthChange::Disable => {
