@@ -135,6 +135,13 @@ pub enum Refusal {
         min = FeatureLevel::MIN
     )]
     LevelTooLow(FeatureLevel),
+    #[error(
+        "{store} was emptied or rolled back, and this release needs the bucket to upgrade a cluster below feature level {min}: \
+         correct the bucket's location, or start the earlier release on every node until it has refilled the bucket, and \
+         then upgrade",
+        min = FeatureLevel::MIN
+    )]
+    UpgradeNeedsBucket { store: String },
 
     // Another process is in the way.
     #[error(

@@ -49,6 +49,9 @@ pub(crate) struct Description {
     pub(crate) leads_under: Option<u64>,
     /// Set if the node is unregistered and has `keep_vote_on_stop`, so that it agrees to a start from the disks (R21).
     pub(crate) disk: Option<DiskState>,
+    /// The highest feature level that the node accepts. 0 from release 0.5.0.
+    #[serde(default)]
+    pub(crate) feature_level_max: u32,
 }
 
 /// What a node's database shows about the terms since its cluster stopped.
@@ -87,6 +90,7 @@ impl Description {
             mismatch: registry.store.guard.problem(),
             leads_under: registry.leads_under(),
             disk: if unregistered { disk } else { None },
+            feature_level_max: registry.store.feature_level_max.0,
         }
     }
 }

@@ -6,7 +6,7 @@ use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Kind, Server, eventually};
 use netsy_harness::Spec;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const RELEASE_0_4: &str = "48ab0181";
@@ -101,4 +101,28 @@ async fn a_hold_below_the_current_level_is_refused_unless_the_cluster_is_already
     server.options_mut().extra_args.push(HOLD.to_owned());
     server.start_again().await;
     assert!(server.log_since_start().contains("feature_level_not_held"));
+}
+
+#[tokio::test]
+async fn the_upgrade_of_an_older_cluster_whose_bucket_has_lost_its_manifest_is_refused() {
+    let mut spec = Spec::new(Kind::Netsy, &released_binary(RELEASE_0_5), 3);
+    spec.config = json!({ "replication": { "elections": "voters" } });
+    spec.options.extra_args.push(HOLD.to_owned());
+    let mut nodes = Nodes::of(&spec);
+    nodes.start().await;
+    nodes.await_voters(3).await;
+    nodes.node(1).client().await.put("key", "value").await;
+
+    let cache = nodes.node(1).database_dir().join("cluster-cache.json");
+    let voters = || {
+        serde_json::from_slice::<Value>(&std::fs::read(&cache).ok()?).ok()?["manifest"]["voters"]
+            .as_array()
+            .map(Vec::len)
+    };
+    eventually("the cache has the voters", || voters() == Some(3)).await;
+    nodes.kill_all();
+    std::fs::remove_file(nodes.store().join("cluster.json")).expect("remove");
+
+    upgrade(nodes.node(1));
+    assert_refused(nodes.node(1), "start the earlier release on every node").await;
 }

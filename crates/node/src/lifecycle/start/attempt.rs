@@ -149,6 +149,13 @@ impl Attempt {
                         self.deadline = None;
                         continue 'gather;
                     }
+                    // No node of this release could start from its disk to refill the bucket.
+                    (StartPlan::Wait, _)
+                        if self.is_below_level()
+                            && access.store.guard.mismatch().is_some_and(|found| found.is_loss()) =>
+                    {
+                        return Err(Refusal::UpgradeNeedsBucket { store: access.store.location() }.into());
+                    }
                     _ => return Err(assessment.into_obstacle()),
                 }
             }
@@ -205,12 +212,15 @@ impl Attempt {
     /// Like [`Self::disk`], but a node of a cluster below its own feature level depends on the bucket, through which it
     /// finds older nodes.
     fn usable_disk(&self) -> Disk {
-        let is_below_level =
-            self.cache.as_ref().is_some_and(|cache| cache.manifest.feature_level() < FeatureLevel::MIN);
         match self.disk() {
-            Disk::Voter | Disk::Replica if is_below_level => Disk::Dependent,
+            Disk::Voter | Disk::Replica if self.is_below_level() => Disk::Dependent,
             disk => disk,
         }
+    }
+
+    /// Whether the cluster was below the level of this release when this node last ran.
+    fn is_below_level(&self) -> bool {
+        self.cache.as_ref().is_some_and(|cache| cache.manifest.feature_level() < FeatureLevel::MIN)
     }
 
     /// Handles to the bucket for a new session. Their requests fail until their guard admits them, and again once the
@@ -382,7 +392,8 @@ impl Attempt {
 
         // This precedes the opening of the database, which may migrate it: after a refusal, the earlier binary must start.
         if !self.is_rebuilt {
-            self.limit().run(older_nodes::check(&self.settings, &access.store, view)).await?;
+            let check = older_nodes::check(&self.settings, &access.store, view, self.recalled.as_ref());
+            self.limit().run(check).await?;
         }
         self.open_database().await?;
 

@@ -26,32 +26,36 @@ struct Responder {
     session: Session,
     #[serde(default)]
     unregistered: bool,
+    /// Absent from 0.5.0 and earlier.
+    #[serde(default)]
+    feature_level_max: u32,
 }
 
-/// Fails if the cluster is below [`FeatureLevel::MIN`], and the settings or a live node need it to stay there.
+/// Fails if the cluster is below [`FeatureLevel::MIN`], and the settings or a live node need it to stay there. `cached` is the
+/// manifest that this node saw last.
 pub(super) async fn check(
     settings: &NodeSettings,
     store: &ManifestStore,
     view: &BucketView,
+    cached: Option<&ClusterManifest>,
 ) -> Result<(), StartFailure> {
     let max = settings.feature_level_max;
+    let stored_level = view.manifest.as_ref().map(ClusterManifest::feature_level);
 
-    if let Some(level) = view.manifest.as_ref().map(ClusterManifest::feature_level)
-        && level >= FeatureLevel::MIN
-    {
-        if level > max {
-            tracing::warn!(
-                event = "feature_level_not_held",
-                current = level.0,
-                max = max.0,
-                "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
-            );
-        }
-        return Ok(());
+    // The bucket may have lost its manifest.
+    match stored_level.max(cached.map(ClusterManifest::feature_level)) {
+        Some(level) if level >= FeatureLevel::MIN && level > max => tracing::warn!(
+            event = "feature_level_not_held",
+            current = level.0,
+            max = max.0,
+            "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
+        ),
+        _ if max < FeatureLevel::MIN => return Err(Refusal::LevelTooLow(max).into()),
+        _ => {}
     }
 
-    if max < FeatureLevel::MIN {
-        return Err(Refusal::LevelTooLow(max).into());
+    if stored_level >= Some(FeatureLevel::MIN) {
+        return Ok(());
     }
     refuse_live_older_node(settings, store, view.registrations.clone()).await
 }
@@ -105,9 +109,10 @@ async fn responds(settings: &NodeSettings, node: &Registration) -> bool {
         let has_session = node.feature_level_max() > FeatureLevel::FIRST;
         let is_registered_process = has_session && node.names_process(responder.incarnation, responder.session);
 
-        // In a cluster below the level, only an older release starts without registering.
+        // A process that starts without the bucket leaves the registration of its database as it is.
         let runs_from_disk = responder.unregistered && responder.incarnation == node.incarnation;
-        responder.node_id == node.node_id && (is_registered_process || runs_from_disk)
+        let is_upgraded = FeatureLevel(responder.feature_level_max) >= FeatureLevel::MIN;
+        responder.node_id == node.node_id && !is_upgraded && (is_registered_process || runs_from_disk)
     };
 
     // This process listens at its own address, but does not respond yet.
