@@ -322,7 +322,7 @@ pub struct Resting {
     #[prost(bool, tag = "96")]
     pub keeps_vote: bool,
 }
-/// The messages of `netsy_protocol::witness`, sent from feature level 2 on. They share a channel with Message, so the
+/// The messages of `netsy_protocol::witness`. They share a channel with Message, so the
 /// field numbers must not overlap.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Witnessing {
@@ -397,8 +397,8 @@ pub struct StampedPromise {
     #[prost(message, optional, tag = "2")]
     pub stamps: ::core::option::Option<Stamps>,
 }
-/// The messages of `netsy_protocol::delegation`, sent only in clusters whose voters have been set to elect (feature
-/// level 3). They share a channel with Message and Witnessing, so the field numbers must not overlap.
+/// The messages of `netsy_protocol::delegation`, sent only in clusters whose voters have been set to elect.
+/// They share a channel with Message and Witnessing, so the field numbers must not overlap.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Delegating {
     #[prost(oneof = "delegating::Kind", tags = "80, 81, 82, 83, 84, 85, 86")]

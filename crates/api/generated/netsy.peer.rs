@@ -199,8 +199,7 @@ pub struct Forward {
     /// `hasleader`: fail instead of waiting for a Primary.
     #[prost(bool, tag = "5")]
     pub require_leader: bool,
-    /// The claims of the client's token, as REVISION:USER. Without a token, `from:` and its IP address or `embedded`, which
-    /// releases before feature level 4 leave empty and ignore.
+    /// The claims of the client's token, as REVISION:USER. Without a token, `from:` and its IP address or `embedded`.
     #[prost(string, tag = "6")]
     pub token: ::prost::alloc::string::String,
     /// Version 2: `traceparent` and `tracestate` (W3C Trace Context) of the span that waits for the response; empty
@@ -532,7 +531,7 @@ pub struct LogPoint {
     pub revision: i64,
 }
 /// The body of a Forward with the path /netsy.peer.Integrity/Digest, which a node serves in any role. A node that cannot
-/// compute this digest responds with NotRun. The first release refuses it like any unknown method.
+/// compute this digest responds with NotRun.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DigestRequest {
     /// The state after this committed entry.
@@ -549,7 +548,7 @@ pub struct DigestResponse {
     pub digest: u64,
 }
 /// The response to a Forward with the path /netsy.peer.Status/PrimaryView and an empty body: what a replica adds to its
-/// status. Any node but the Primary responds with NotRun. The first release refuses it like any unknown method.
+/// status. Any node but the Primary responds with NotRun.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrimaryView {
     #[prost(message, repeated, tag = "1")]
@@ -563,7 +562,7 @@ pub struct PrimaryView {
     /// The elections that the Primary ran as Elector.
     #[prost(message, repeated, tag = "5")]
     pub elections: ::prost::alloc::vec::Vec<primary_view::Election>,
-    /// Whether the bucket can be restored from, by the name that the status gives it. Empty from an earlier release.
+    /// Whether the bucket can be restored from, by the name that the status gives it.
     #[prost(string, tag = "100")]
     pub restore_state: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "101")]

@@ -10,7 +10,7 @@ pub struct AuthSettings {
     /// The auth revision when authentication was last enabled. Older tokens are invalid.
     #[prost(uint64, tag = "3")]
     pub enabled_revision: u64,
-    /// Feature level 2 signed simple tokens with this key. It is ignored.
+    /// Random bytes. Feature level 2 signed simple tokens with them.
     #[prost(bytes = "bytes", tag = "4")]
     pub token_key: ::prost::bytes::Bytes,
 }

@@ -265,8 +265,7 @@ pub enum Command {
     },
     /// Closes a stream, on either side.
     CloseStream(StreamId),
-    /// Applies entries through this index, making them visible to reads and watches (R8). On a replica they are all
-    /// durable.
+    /// Applies entries through this index, making them visible to reads and watches (R8).
     Show(LogIndex),
     /// Primary: the seal is valid, so uploads may start, beginning at once with the whole local log. Chunks are created
     /// one at a time, each after checking [`may_start_chunk`](crate::engine::Engine::may_start_chunk).

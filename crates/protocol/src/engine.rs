@@ -475,11 +475,6 @@ impl Engine {
         self.log.end()
     }
 
-    /// The term runs of the accepted entries in `(after, through]`, for the driver to put into an `Append`.
-    pub fn runs_between(&self, after: LogIndex, through: LogIndex) -> Vec<crate::reconcile::Run> {
-        self.log.runs().between(after, through)
-    }
-
     /// The term of the accepted entry at `index`; `None` past the end.
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         self.log.runs().term_at(index)

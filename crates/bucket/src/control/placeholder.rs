@@ -162,7 +162,7 @@ impl JsonObject for Placeholder {
 
 /// Either content of `cluster.json`.
 #[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "boxing would change a released type")]
+#[allow(clippy::large_enum_variant, reason = "only one is in memory at a time")]
 pub enum ClusterObject {
     /// A cluster.
     Manifest(Box<ClusterManifest>),

@@ -91,7 +91,7 @@ impl Registration {
         extras::PROBED_STORE.get(&self.extra).is_some_and(|probed| probed == store)
     }
 
-    /// The [location](store_location) of the store that the node last registered in.
+    /// The [location](bucket_location) of the store that the node last registered in.
     pub fn probed_location(&self) -> Option<String> {
         Some(bucket_location(extras::PROBED_STORE.get(&self.extra)?, &self.probed_endpoint().unwrap_or_default()))
     }

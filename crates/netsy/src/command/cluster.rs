@@ -63,15 +63,13 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
             } else {
                 node.call("Cluster", &ClusterRequest {})?
             };
-            (view, set.or_else(|| read_elections(&node)))
+            (view, set.map_or_else(|| read_elections(&node), Ok)?)
         }
     };
 
-    let elections = elections.map(|view| format!("elections {}\n", view.elections.escape_debug()));
-    say(&(describe_cluster(&view) + &elections.unwrap_or_default()))
+    say(&format!("{}elections {}\n", describe_cluster(&view), elections.elections.escape_debug()))
 }
 
-/// `None` from a release that lacks the request.
-fn read_elections(node: &NodeArgs) -> Option<ElectionsView> {
-    node.call("Elections", &ElectionsRequest {}).ok()
+fn read_elections(node: &NodeArgs) -> anyhow::Result<ElectionsView> {
+    node.call("Elections", &ElectionsRequest {})
 }

@@ -113,11 +113,6 @@ impl Node {
         Ok(self.read_txn_reserved(request, netsy_mvcc::all_serializable(request)).await?.0)
     }
 
-    /// Runs a read-only transaction on this node's applied state; see [`range_applied`](Self::range_applied).
-    pub async fn read_txn_applied(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
-        Ok(self.0.reader.txn(request).await?.0)
-    }
-
     /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's
     /// flags.
     pub async fn read_txn_reserved(
@@ -142,14 +137,6 @@ impl Node {
     /// The memory budget of this node's responses.
     pub fn response_budget(&self) -> &Arc<ResponseBudget> {
         &self.0.reader.budget
-    }
-
-    /// Reserves `bytes`, then calls `copy`. The returned buffer keeps the reservation. Fails like
-    /// [`ResponseBudget::resize`].
-    pub async fn reserved_copy(&self, bytes: usize, copy: impl FnOnce() -> Bytes) -> Result<Bytes, NodeError> {
-        let mut reservation = Reservation::default();
-        self.0.reader.budget.resize(&mut reservation, bytes).await?;
-        Ok(reservation.attach(copy()))
     }
 
     /// Completes an estimate against the current state and returns it, in bytes.

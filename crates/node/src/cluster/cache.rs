@@ -33,7 +33,7 @@ pub struct ClusterCache {
 }
 
 impl ClusterCache {
-    /// Returns `None` if the file is missing or invalid, or the cluster's feature level allows no start without the bucket (R11).
+    /// Returns `None` if the file is missing or invalid.
     pub fn read(data_dir: &Path) -> Option<Self> {
         CacheFile::read(data_dir).map(|file| file.cache)
     }

@@ -1,7 +1,7 @@
 //! Where the voters elect, a bucket that is not as this node left it counts as unavailable (R19).
 //!
 //! Every read of the manifest is compared with what the node knows. After a mismatch, all requests fail as in an outage, so
-//! nothing acts on what the bucket says or writes to it. Only `lifecycle::background::refill` bypasses the gate, and opens it again.
+//! nothing acts on what the bucket says or writes to it. Only `refill` bypasses the gate, and opens it again.
 
 use super::authority::Authority;
 use super::fetched::Fetched;

@@ -140,10 +140,6 @@ impl Join {
         let members = members_among(all);
         let is_founder = !self.existing && !has_formed(manifest);
         let store = ManifestStore::new(buckets.control.clone());
-        // Registrations are written at the manifest's feature level.
-        if let Some(manifest) = manifest {
-            store.observe(manifest);
-        }
 
         // A restore or an import has a manifest, and may take its members from elsewhere than the flags.
         if is_founder && manifest.is_none() && urls_are_set {

@@ -65,7 +65,7 @@ pub(crate) struct OpenStreams {
     /// When a receipt or heartbeat was last sent to a Primary, by the boot clock; 0 if never.
     receipt_sent: AtomicU64,
     following: Mutex<Option<(StreamId, Handle<ToPrimary>)>>,
-    followers: Mutex<BTreeMap<StreamId, Handle<ToReplica>>>,
+    replicas: Mutex<BTreeMap<StreamId, Handle<ToReplica>>>,
 }
 
 /// Controls the task that runs a stream.
@@ -102,7 +102,7 @@ impl Streams {
     }
 
     pub(crate) fn send_to_replica(&self, stream: StreamId, frame: ToReplica) {
-        if let Some(handle) = self.open.followers.lock().get_mut(&stream) {
+        if let Some(handle) = self.open.replicas.lock().get_mut(&stream) {
             if matches!(frame, ToReplica::Beat(_)) {
                 let now = boot_millis();
                 let gap = handle.beat_at.replace(now).map_or(0, |before| now.saturating_sub(before));
@@ -115,7 +115,7 @@ impl Streams {
     }
 
     pub(crate) fn close(&self, stream: StreamId) {
-        if let Some(handle) = self.open.followers.lock().remove(&stream) {
+        if let Some(handle) = self.open.replicas.lock().remove(&stream) {
             handle.close();
         }
         if let Some((_, handle)) = self.open.following.lock().as_ref().filter(|(id, _)| *id == stream) {
@@ -125,6 +125,6 @@ impl Streams {
 
     /// Closes the streams to all replicas.
     pub(crate) fn close_replicas(&self) {
-        std::mem::take(&mut *self.open.followers.lock()).values().for_each(Handle::close);
+        std::mem::take(&mut *self.open.replicas.lock()).values().for_each(Handle::close);
     }
 }

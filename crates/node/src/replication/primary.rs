@@ -20,12 +20,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-/// Bytes of entries read back for a follower at a time.
+/// Bytes of entries read back for a replica at a time.
 const READ_BACK_BYTES: usize = 2 << 20;
 /// The first id of accepted streams. The engine numbers the streams that it opens from the other end of the range.
 const ACCEPTED_FIRST: u64 = 1 << 63;
 
-/// What has been sent to a follower.
+/// What has been sent to a replica.
 struct SendState {
     primary: Arc<Primary>,
     prev: Run,
@@ -81,22 +81,22 @@ impl Streams {
         let id = StreamId(ACCEPTED_FIRST + self.open.accepted.fetch_add(1, Ordering::Relaxed));
         let (frames, queue) = mpsc::channel(FRAMES_MAX);
         let (stop, mut stopping) = watch::channel(false);
-        self.open.followers.lock().insert(id, Handle { frames, stop, beat_at: None });
+        self.open.replicas.lock().insert(id, Handle { frames, stop, beat_at: None });
         let entry_bytes = self.entry_bytes(driver.acting(), hello.runs.end().last_index);
         driver.accepted(id, hello, entry_bytes);
         tokio::select! {
             biased;
-            () = self.send_to_follower(driver, id, sender, queue) => {}
-            () = receive_from_follower(driver, id, from, receiver) => {}
+            () = self.send_to_replica(driver, id, sender, queue) => {}
+            () = receive_from_replica(driver, id, from, receiver) => {}
             _ = stopping.wait_for(|stop| *stop) => {}
             () = self.host.wait_ended() => {}
         }
-        self.open.followers.lock().remove(&id);
+        self.open.replicas.lock().remove(&id);
         driver.closed(id);
     }
 
     /// Sends the engine's frames and, after its `Welcome`, all entries in order.
-    async fn send_to_follower(
+    async fn send_to_replica(
         &self,
         driver: &dyn StreamEvents,
         stream: StreamId,
@@ -134,7 +134,7 @@ impl Streams {
                 }
                 Next::Nothing => {
                     // With no entries to carry it, a heartbeat reports a new commit index or an uploaded chunk. A
-                    // follower that is elected then need not read the chunks that it knows of.
+                    // replica that is elected then need not read the chunks that it knows of.
                     if *applied.borrow_and_update() > cursor.commit || uploaded.borrow_and_update().seq > sent_tail.seq
                     {
                         let beat = driver.heartbeat(stream);
@@ -273,7 +273,7 @@ impl Streams {
     }
 
     /// Reads and encodes entries that were evicted from memory. Yields `None` if the database no longer has them
-    /// either; the follower must then load them from the object log.
+    /// either; the replica must then load them from the object log.
     fn read_back(&self, from: LogIndex) -> JoinHandle<Option<Arc<EntryBatch>>> {
         let readers = self.local.readers.clone();
         spawn_blocking(move || match readers.entries_from(from, READ_BACK_BYTES) {
@@ -295,7 +295,7 @@ impl Streams {
 }
 
 /// Receives receipts and heartbeats until the stream closes.
-async fn receive_from_follower(
+async fn receive_from_replica(
     driver: &dyn StreamEvents,
     stream: StreamId,
     from: &Remote,

@@ -54,7 +54,7 @@ async fn a_heartbeat_is_late_after_two_intervals() {
     for (beat_at, late) in [(None, 0), (Some(u64::MAX), 0), (Some(now - 3 * interval), 1)] {
         let handle =
             super::Handle { frames: mpsc::channel(1).0, stop: tokio::sync::watch::Sender::new(false), beat_at };
-        streams.open.followers.lock().insert(stream, handle);
+        streams.open.replicas.lock().insert(stream, handle);
         streams.send_to_replica(stream, ToReplica::Beat(super::StreamEvents::heartbeat(&*node.0.driver, stream)));
         assert_eq!(node.metrics().etcd.late_heartbeats.load(std::sync::atomic::Ordering::Relaxed), late);
     }
@@ -241,10 +241,10 @@ async fn a_stream_ends_with_its_connection() {
     // The engine rejects this handshake, and leaves it to the peer to close the stream.
     let hello = hello(me, Term(0), Session(0));
     stream.sender.send(&wire::follow(&hello)).await.expect("sent");
-    let followers = || node.0.streams.open.followers.lock().len();
-    eventually("the stream to be served", || followers() == 1).await;
+    let replicas = || node.0.streams.open.replicas.lock().len();
+    eventually("the stream to be served", || replicas() == 1).await;
     peers.stop("a test").await;
-    eventually("the stream to end", || followers() == 0).await;
+    eventually("the stream to end", || replicas() == 0).await;
     drop(stream);
     node.finish().await;
 }

@@ -299,7 +299,7 @@ mod tests {
 
         node.0.row_deleter.error.set("no disk");
         let found = of_upkeep(&node.0);
-        let [(Kind::DiskUpkeepFailing, occurrence)] = &found[..] else { panic!("{} findings", found.len()) };
+        let [(Kind::DiskUpkeepFailing, occurrence)] = &found[..] else { panic!("{} occurrences", found.len()) };
         assert_eq!(occurrence.message, "cannot delete compacted rows: no disk");
 
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });

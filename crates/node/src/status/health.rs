@@ -57,7 +57,7 @@ type Reports = BTreeMap<NodeId, NodeHealth>;
 pub(crate) struct Cache(tokio::sync::Mutex<Option<(Instant, Reports)>>);
 
 impl Node {
-    /// The reports of this node and of every connected one, except those of a release that makes none.
+    /// The reports of this node and of every connected one.
     pub async fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealth> {
         let mut cache = self.0.status_cache.health.0.lock().await;
         if cache.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TIME) {

@@ -132,7 +132,7 @@ impl Kind {
         Self::SettingsUnusable,
     ];
 
-    /// How long a finding must last to become a condition. A healthy cluster passes through some of these states.
+    /// How long an occurrence must last to become a condition. A healthy cluster passes through some of these states.
     pub(crate) fn grace_period(self) -> Duration {
         match self {
             Self::NodeUnregistered => GRACE_PERIOD,
@@ -149,7 +149,7 @@ impl Kind {
         }
     }
 
-    /// Whether a finding is a problem even in its grace period: no operator must act yet, but a restart would be unsafe.
+    /// Whether an occurrence is a problem even in its grace period: no operator must act yet, but a restart would be unsafe.
     pub(super) fn denies_all_clear_at_once(self) -> bool {
         matches!(
             self,

@@ -32,7 +32,7 @@ impl Occurrence {
     }
 }
 
-/// Findings of several kinds.
+/// Occurrences of several kinds.
 pub(crate) type Found = Vec<(Kind, Occurrence)>;
 
 pub(crate) fn messages(found: Found) -> Vec<String> {
@@ -120,7 +120,7 @@ fn raised(entries: &Entries) -> impl Iterator<Item = &Condition> {
 pub(crate) struct Conditions {
     node: NodeId,
     table: Mutex<BTreeMap<Kind, Entries>>,
-    /// Held during a refresh, so that older findings never replace newer ones.
+    /// Held during a refresh, so that older occurrences never replace newer ones.
     refreshing: Mutex<()>,
     pub(crate) restart_check: Freshness,
 }

@@ -40,7 +40,7 @@ const REPAIRS_MAX: usize = 3;
 pub struct BucketStatus {
     /// The missing or damaged object that is not repaired yet. Only the Primary reports it.
     pub damage: Option<String>,
-    /// The finding and its remedy, while the store ignores write conditions. Only the Primary reports it.
+    /// The fault and its remedy, while the store ignores write conditions. Only the Primary reports it.
     pub conditions_ignored: Option<String>,
     /// The oldest restorable state. Only the Primary reports it, while its checks pass.
     pub history_start: Option<HistoryStart>,
@@ -68,7 +68,7 @@ impl BucketStatus {
     }
 }
 
-/// A finding for each of these report files.
+/// An occurrence for each of these report files.
 pub(super) fn lost_commits(reports: &[String]) -> Found {
     let mut found = Vec::new();
     for name in reports {

@@ -1,6 +1,6 @@
 //! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`,
 //! `writer`, `history_limit`), checks and repairs the result (`check`, `start_check`, `repair`), and judges whether it
-//! can be restored from (`findings`, `verdict`).
+//! can be restored from (`results`, `verdict`).
 
 pub(crate) mod check;
 mod history_limit;

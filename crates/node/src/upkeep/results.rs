@@ -86,7 +86,7 @@ impl BucketChecker {
         messages(self.evidence(&results, mismatch.as_deref()).obstacles())
     }
 
-    /// No check runs during a mismatch (R19), so earlier findings say nothing.
+    /// No check runs during a mismatch (R19), so earlier results say nothing.
     fn mismatch(&self) -> Option<String> {
         self.snapshotter.registry.store.guard.problem()
     }

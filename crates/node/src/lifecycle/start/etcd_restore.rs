@@ -23,7 +23,7 @@ pub async fn check_replaceable(
 ) -> Result<(), StartError> {
     let store = ManifestStore::new(buckets.control.clone());
 
-    // The lock is written at the manifest's feature level. A damaged manifest is a reason to restore, not to refuse.
+    // The challenge's deadline depends on the voters. A damaged manifest is a reason to restore, not to refuse.
     if let Err(error) = store.read().await {
         tracing::debug!(%error, "the manifest of the cluster to replace cannot be read");
     }
