@@ -122,6 +122,8 @@ impl StableScan {
         let lost = |why: &RowLost| Error::io(readers.path(), "scanning", std::io::Error::other(why.to_string()));
         if let Some(Scratch { conn, .. }) = progress.scratch.as_ref().map_err(lost)? {
             let mut deleted = Page::new();
+
+            // If the deleted rows fill a page first, the range that this call covers ends there.
             let mut read = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
                 let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS })?;
                 let mut rows = select.query([first.0 as i64, covered.0 as i64])?;

@@ -6,12 +6,11 @@ use crate::timing::ignore_stalls;
 use bytes::Bytes;
 use futures::FutureExt;
 use netsy_api::peer::{
-    CallRequest, CallResponse, Forward, Forwarded, SessionFrame, Welcome, call_request, call_response, forwarded,
-    session_frame,
+    CallRequest, CallResponse, Forwarded, SessionFrame, Welcome, call_response, forwarded, session_frame,
 };
 use netsy_peer::{CallError, Direction, ForwardReply, NoResponse, Outcome, PeerConfig, VERSION_MAX};
 use std::time::Duration;
-use support::raw::{self, RawClient, framed, hello, hello_frame};
+use support::raw::{self, framed};
 use support::{ForwardFn, Setup, TestNode, node_id, quiet, request, whole};
 use tokio::time::Instant;
 

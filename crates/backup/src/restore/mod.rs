@@ -153,8 +153,9 @@ impl Target {
         let read_keys = async |progress: &Progress| {
             State::read(progress, b"", async |output| source.scan(options.point, output).await).await
         };
+
         // A damaged file must leave the prefix untouched.
-        let state = match source {
+        let checked_state = match source {
             RestoreSource::Etcd(file) if file.is_unchecked => {
                 let unreported = Progress::default();
                 let (checked, state) = tokio::join!(file.check_hash(progress), read_keys(&unreported));
@@ -163,16 +164,20 @@ impl Target {
             }
             _ => None,
         };
+
         self.claim().await?;
         hold::point("restore.claimed").await;
-        let key = match self.bucket.keyring() {
+        let data_key = match self.bucket.keyring() {
             Some(keyring) => keyring.begin().await?,
             None => None,
         };
-        let mut state = match state {
+
+        let mut state = match checked_state {
             Some(state) => state,
             None => read_keys(progress).await?,
         };
+
+        // A point from before authentication was enabled must not turn it off.
         let auth_from = match source {
             RestoreSource::Bucket(timeline) if options.point != Point::Latest && !self.allows_no_auth => {
                 auth::adopt_later(&mut state, timeline).await?
@@ -180,12 +185,13 @@ impl Target {
             _ => None,
         };
 
-        let safe = source.unreachable_revision(state.at).await?.unwrap_or(state.at.revision);
-        let revision = Revision(safe.0.saturating_add_unsigned(options.bump_revision.unwrap_or(0)));
+        let revision_floor = source.unreachable_revision(state.at).await?.unwrap_or(state.at.revision);
+        let revision = Revision(revision_floor.0.saturating_add_unsigned(options.bump_revision.unwrap_or(0)));
         if revision.0 > REVISION_MAX {
             let reason = format!("the new revision would be above {REVISION_MAX}: lower --bump-revision");
             return Err(Error::unusable(source.name(), reason));
         }
+
         progress.begin("writing the snapshot");
         let writer = self.writer()?;
         let mut rewriter = Rewriter::new(&state, revision);
@@ -193,13 +199,15 @@ impl Target {
         hold::point("restore.snapshot-written").await;
         self.write_seal(&writer, &end).await?;
         hold::point("restore.sealed").await;
+
         let mut manifest = self.manifest(writer)?;
-        if let Some((key, keyring)) = key.zip(self.bucket.keyring()) {
+        if let Some((key, keyring)) = data_key.zip(self.bucket.keyring()) {
             // A restore that lost the prefix to this one may have deleted the key.
             keyring.repair(&*self.bucket).await?;
             manifest.set_encryption(EncryptionState { key, plaintext_remains: false });
         }
         self.swap(ClusterObject::Manifest(Box::new(manifest))).await?;
+
         let keys = state.keys.len();
         let leases = state.leases.len();
         let detached_keys = rewriter.detached_keys;

@@ -453,6 +453,8 @@ impl JsonObject for SnapshotManifest {
         let bad =
             |text: String| Err(ManifestError::Invalid(format!("the manifest of snapshot {}: {text}", self.last_index)));
         check_name("cluster_id", &self.cluster_id).map_err(|e| ManifestError::Invalid(e.to_string()))?;
+
+        // Every entry has at least one row, so the positions keep ahead of the indexes.
         if self.seq.0 == 0 || self.term.0 == 0 || self.revision.0 < 1 || self.next_position.0 <= self.last_index.0 {
             return bad(format!(
                 "seq {}, term {}, revision {} or next_position {} cannot be",
@@ -460,6 +462,7 @@ impl JsonObject for SnapshotManifest {
             ));
         }
 
+        // The last run's term may be below the snapshot's, because a seal has no entries.
         let mut before = TermRun { term: Term(0), last_index: LogIndex(0) };
         for run in &self.runs {
             if run.term <= before.term || run.last_index <= before.last_index || run.term > self.term {

@@ -1,4 +1,6 @@
-//! Reads the object log: fetches objects concurrently, yields them in order, and checks that each follows the last.
+//! Reads the object log: fetches objects concurrently, and yields them in order.
+//!
+//! The reader does not check that each object follows the last. A caller does that with [`LogPoint::follow`].
 
 use crate::encryption::key_to_read;
 use crate::format::chunk::decode_chunk_with;
@@ -140,7 +142,9 @@ impl ObjectLog {
         self.read_objects(sources).map(|read| read.map(LogPiece::of)).boxed()
     }
 
+    /// Like [`Self::read`], with each object as it was stored.
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
+        // A limit on the decoded objects also limits the fetched ones, to half as many bytes.
         let stored = ReadBudget::new(READ_BYTES_MAX.min(self.decoded_bytes_max / 2));
         let decoded_budget = ReadBudget::new(self.decoded_bytes_max);
         let fetcher = self.clone();
@@ -174,6 +178,7 @@ impl ObjectLog {
             }
         });
 
+        // Yields the first error, and then ends.
         let mut failed = false;
         decoded
             .buffered(READ_PARALLEL)

@@ -43,9 +43,9 @@ pub struct SetArgs {
 }
 
 pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
-    let (view, elections): (ClusterView, Option<ElectionsView>) = match command {
+    let (view, elections): (ClusterView, ElectionsView) = match command {
         ClusterCommand::Move(args) => return cluster_move::run(args),
-        ClusterCommand::Show(ShowArgs { node }) => (node.call("Cluster", &ClusterRequest {})?, read_elections(&node)),
+        ClusterCommand::Show(ShowArgs { node }) => (node.call("Cluster", &ClusterRequest {})?, read_elections(&node)?),
         ClusterCommand::Set(SetArgs { quorum, copies_min, elections, node }) => {
             let sets_numbers = quorum.is_some() || copies_min.is_some();
             ensure!(sets_numbers || elections.is_some(), "nothing to set: pass --quorum, --copies-min or --elections");

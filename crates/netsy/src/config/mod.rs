@@ -155,6 +155,7 @@ pub fn from_json(unexpanded: &Value) -> Result<Loaded, Vec<String>> {
     Ok(Loaded { config, effective, warnings, previous_storage })
 }
 
+/// Reads the settings that need no other. `r` collects the problems, so the result is valid only if it has none.
 fn read(r: &mut Reader<'_>) -> ClusterConfig {
     let cluster_id = r.text("cluster_id", "");
     if cluster_id.is_empty() {
@@ -164,7 +165,8 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
     }
 
     let storage = storage::read(r);
-    let quorum = r.number("replication.quorum", -1, -1, 100) as i32;
+    let majority = -1;
+    let quorum = r.number("replication.quorum", majority, majority, 100) as i32;
     let copies_min = r.number("replication.copies_min", 2, 1, 100) as usize;
     let config = ClusterConfig {
         cluster_id,
@@ -196,6 +198,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         cache_bytes_max: read_cache_bytes_max(r),
         keys: read_cluster_keys(r, quorum),
         storage,
+        // The caller reads these.
         history_limit: HistoryLimit::default(),
         prefix_limits: PrefixLimits::default(),
         clear_nospace: None,

@@ -8,7 +8,6 @@ use crate::read::linearized;
 use crate::read::pages::RangePages;
 use crate::telemetry::trace;
 use crate::write::proposal::{Change, Proposal, Written};
-use bytes::Bytes;
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
 use netsy_api::plan::WritePlanResponse;

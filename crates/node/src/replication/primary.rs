@@ -86,7 +86,7 @@ impl Streams {
         driver.accepted(id, hello, entry_bytes);
         tokio::select! {
             biased;
-            () = self.send_to_replica(driver, id, sender, queue) => {}
+            () = self.feed_replica(driver, id, sender, queue) => {}
             () = receive_from_replica(driver, id, from, receiver) => {}
             _ = stopping.wait_for(|stop| *stop) => {}
             () = self.host.wait_ended() => {}
@@ -96,7 +96,7 @@ impl Streams {
     }
 
     /// Sends the engine's frames and, after its `Welcome`, all entries in order.
-    async fn send_to_replica(
+    async fn feed_replica(
         &self,
         driver: &dyn StreamEvents,
         stream: StreamId,

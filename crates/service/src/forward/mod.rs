@@ -66,35 +66,16 @@ fn unavailable(why: Unavailable) -> Status {
 pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope: Envelope) -> Result<Body, Status> {
     let Envelope { request, encoded: body } = envelope;
     let rpc = request.rpc();
-    let mut decoded = Some(request);
-    let mut result_bytes = 0;
-    let mut permit = None;
-    if !service.node.is_primary() {
-        let entered = decoded.as_ref().map(|request| enter(&service.forwarding, || cx.writer(), request, body.len()));
-        let admission = entered.transpose()?.flatten();
-        permit = match admission {
-            Some(Admission::Now(permit)) => Some(permit),
-            Some(Admission::Queued(ticket)) => Some(until(cx.deadline, timed_out, ticket).await?.map_err(unavailable)?),
-            None => None,
-        };
-
-        let estimate = match decoded.take() {
-            Some(Request::Txn(txn)) => ResultEstimate::new(&WriteRequest::Txn(txn), service.node.config().txn_ops_max),
-            _ => None,
-        };
-        if let Some(estimate) = estimate {
-            result_bytes = until(cx.deadline, timed_out, service.node.estimate_result(estimate)).await?;
-        }
-    }
-
-    let expects_long_result = result_bytes > SHORT_BYTES_MAX;
-    if expects_long_result && let Some(permit) = &mut permit {
-        permit.leave_window();
-    }
+    let (mut decoded, _permit, result_bytes) = if service.node.is_primary() {
+        (Some(request), None, 0)
+    } else {
+        let (permit, result_bytes) = admit_forward(service, cx, request, body.len()).await?;
+        (None, permit, result_bytes)
+    };
 
     let mut forwarded: Option<ForwardedWrite<'_>> = None;
     loop {
-        let mut before: Option<NodeId>;
+        let stale_primary;
         if service.node.is_primary() {
             // Local execution records its own metrics.
             if let Some(forwarded) = forwarded.take() {
@@ -104,7 +85,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             match service.run(cx, request).await {
                 Err(status) if StatusCause::of(&status) == StatusCause::NotPrimary || is_transient(rpc, &status) => {
                     // This node may still appear to be Primary for a moment, so pause before the retry.
-                    before = Some(service.node.identity().node_id.clone());
+                    stale_primary = service.node.identity().node_id.clone();
                 }
                 outcome => return outcome,
             }
@@ -117,11 +98,11 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
                     }
                     return outcome;
                 }
-                ForwardOutcome::Retry => before = Some(primary),
+                ForwardOutcome::Retry => stale_primary = primary,
             }
         } else {
             // This node may still appear to be Primary for a moment after its term has ended.
-            before = Some(service.node.identity().node_id.clone());
+            stale_primary = service.node.identity().node_id.clone();
         }
         forwarded = forwarded.or_else(|| ForwardedWrite::begin(service, cx, rpc));
 
@@ -138,26 +119,52 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             return Err(server_stopped());
         }
 
-        // Not `has_leader`, which is the clients' view: a stopped node still knows of a Primary, and would retry it
-        // without a pause.
-        let has_leader = service.node.knows_primary();
-        if !has_leader {
-            // The next Primary may be the same node again.
-            before = None;
-        }
+        pause_before_retry(service, cx, stale_primary, draining).await;
+    }
+}
 
-        // A change of Primary ends the pause early.
-        let pause = match (has_leader, draining) {
-            (true, _) => RETRY_PAUSE,
-            (false, true) => DRAIN_PAUSE,
-            (false, false) => cx.deadline - Instant::now(),
-        };
-        tokio::select! {
-            biased;
-            () = service.node.leader_changed(&before) => {}
-            () = tokio::time::sleep(pause) => {}
-            () = service.draining(), if !draining => {}
-        }
+/// Waits for the request's turn to be forwarded. Returns its permit, and the estimated size of its result in bytes.
+async fn admit_forward(
+    service: &Service,
+    cx: &RequestContext,
+    request: Request,
+    request_bytes: usize,
+) -> Result<(Option<Permit>, usize), Status> {
+    let mut permit = match enter(&service.forwarding, || cx.writer(), &request, request_bytes)? {
+        Some(Admission::Now(permit)) => Some(permit),
+        Some(Admission::Queued(ticket)) => Some(until(cx.deadline, timed_out, ticket).await?.map_err(unavailable)?),
+        None => None,
+    };
+
+    let Request::Txn(txn) = request else { return Ok((permit, 0)) };
+    let estimate = ResultEstimate::new(&WriteRequest::Txn(txn), service.node.config().txn_ops_max);
+    let Some(estimate) = estimate else { return Ok((permit, 0)) };
+    let result_bytes = until(cx.deadline, timed_out, service.node.estimate_result(estimate)).await?;
+
+    let expects_long_result = result_bytes > SHORT_BYTES_MAX;
+    if expects_long_result && let Some(permit) = &mut permit {
+        permit.leave_window();
+    }
+    Ok((permit, result_bytes))
+}
+
+/// Pauses until a node other than `stale_primary` is Primary, or a retry is due anyway.
+async fn pause_before_retry(service: &Service, cx: &RequestContext, stale_primary: NodeId, draining: bool) {
+    // This differs from the clients' `has_leader`: a stopped node still knows of a Primary, and must not retry it at once.
+    let knows_primary = service.node.knows_primary();
+
+    // Without a Primary, the next one may be the same node again.
+    let stale_primary = knows_primary.then_some(stale_primary);
+    let pause = match (knows_primary, draining) {
+        (true, _) => RETRY_PAUSE,
+        (false, true) => DRAIN_PAUSE,
+        (false, false) => cx.deadline - Instant::now(),
+    };
+    tokio::select! {
+        biased;
+        () = service.node.leader_changed(&stale_primary) => {}
+        () = tokio::time::sleep(pause) => {}
+        () = service.draining(), if !draining => {}
     }
 }
 

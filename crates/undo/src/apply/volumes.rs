@@ -47,9 +47,12 @@ impl Rescue {
 }
 
 impl Protection {
-    /// Sets the endangered volumes to `Retain`, and then takes the marks of the `confirmed` keys back. An object that is
-    /// gone already is left to the next plan. Each failure goes to `report`, and the other writes are still tried.
-    pub async fn write(
+    /// Sets every endangered volume to `Retain`, which is harmless and so needs no confirmation. Then overwrites each
+    /// terminating object among the `confirmed` keys with its earlier value, which has no deletion mark.
+    ///
+    /// An object that is absent or was created again is left to the next plan. Each failure goes to `report`, and the other
+    /// writes are still tried.
+    pub async fn retain_and_revive(
         &mut self,
         cluster: &impl Cluster,
         prepared: &Prepared,

@@ -153,7 +153,9 @@ impl Undelete<'_> {
                 failures += 1;
             };
             let cluster = self.args.undo.connect().await?;
-            protection.write(&cluster, prepared, &review.rescue, &self.confirmed, &self.layout, report).await;
+            protection
+                .retain_and_revive(&cluster, prepared, &review.rescue, &self.confirmed, &self.layout, report)
+                .await;
 
             let remedy = "set each volume's reclaim policy to Retain with kubectl now, and remove the cause above";
             ensure!(failures == 0, "{} could not be protected: {remedy}", count(failures, "object"));
