@@ -59,10 +59,12 @@ async fn the_list_in_the_log_outweighs_outdated_registrations() {
     server.client().await.put("key", "value").await;
     assert_eq!(learners(server).await, expected);
 
+    let cache = server.data_dir().join("cluster-cache.json");
+    eventually("the cache is written", || cache.exists()).await;
     server.kill();
     std::fs::remove_dir_all(&nodes).unwrap();
     copy(before.path(), nodes.as_ref());
-    std::fs::remove_file(server.data_dir().join("cluster-cache.json")).unwrap();
+    std::fs::remove_file(cache).unwrap();
     server.start_again().await;
     assert_eq!(learners(server).await, expected);
     eventually("the copies are back", || std::fs::read_dir(&nodes).unwrap().flatten().filter(is_json).count() == 3)
