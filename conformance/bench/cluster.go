@@ -53,13 +53,12 @@ type cluster struct {
 	Storage struct{ Path string }
 
 	product
-	urls        []string
-	dialOptions []grpc.DialOption
-	pids        []int
-	harnessPID  int
-	commands    io.Writer
-	responses   *json.Decoder
-	cleanups    []func()
+	urls       []string
+	pids       []int
+	harnessPID int
+	commands   io.Writer
+	responses  *json.Decoder
+	cleanups   []func()
 }
 
 func startCluster(p product, t topology) (*cluster, error) {
@@ -165,7 +164,7 @@ func (c *cluster) connectToEach() (connections []*grpc.ClientConn, err error) {
 }
 
 func (c *cluster) connectTo(urls ...string) (client *clientv3.Client, err error) {
-	settings := clientv3.Config{Endpoints: urls, MaxUnaryRetries: 1, Logger: zap.NewNop(), DialOptions: c.dialOptions}
+	settings := clientv3.Config{Endpoints: urls, MaxUnaryRetries: 1, Logger: zap.NewNop()}
 	if c.TLS.CA != "" {
 		files := transport.TLSInfo{TrustedCAFile: c.TLS.CA, CertFile: c.TLS.Cert, KeyFile: c.TLS.Key}
 		if settings.TLS, err = files.ClientConfig(); err != nil {
