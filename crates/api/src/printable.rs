@@ -12,6 +12,12 @@ pub fn line(text: &str) -> Cow<'_, str> {
     escape(text, is_unsafe)
 }
 
+/// Escapes a key or a value: control characters, quotes and invalid UTF-8.
+pub fn escaped(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks.map(|chunk| format!("{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii())).collect()
+}
+
 /// Control characters, Unicode's line and paragraph separators, and its `Bidi_Control` characters.
 fn is_unsafe(c: char) -> bool {
     c.is_control()

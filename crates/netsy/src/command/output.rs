@@ -1,17 +1,12 @@
 //! Prints keys and values for people and as JSON.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use netsy_api::printable::escaped;
 use netsy_api::writer::Writer;
 use std::io;
 
 /// Of a longer value, people see only the start.
 pub const PRINTED_BYTES_MAX: usize = 120;
-
-/// Escapes control characters, quotes and invalid UTF-8.
-pub fn escaped(bytes: &[u8]) -> String {
-    let chunks = bytes.utf8_chunks();
-    chunks.map(|chunk| format!("{}{}", chunk.valid().escape_debug(), chunk.invalid().escape_ascii())).collect()
-}
 
 /// Quoted and escaped.
 pub fn text(bytes: &[u8]) -> String {

@@ -2,7 +2,7 @@
 
 use super::node_client::NodeArgs;
 use super::node_connection::Connected;
-use super::output::{base64, escaped};
+use super::output::base64;
 use super::status_text::{aligned, binary_size, seconds};
 use super::terminal::say;
 use super::undo::identity::running_identity;
@@ -10,6 +10,7 @@ use super::usage::explain_unknown_call;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::operator::{ClusterRequest, ClusterView, NodeView, RequestLoad, TopRequest, TopResponse};
+use netsy_api::printable::escaped;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

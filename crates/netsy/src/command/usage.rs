@@ -2,7 +2,7 @@
 
 use super::node_client::NodeArgs;
 use super::node_connection::CallError;
-use super::output::{base64, escaped};
+use super::output::base64;
 use super::progress;
 use super::status::fetch_json;
 use super::status_text::{aligned, binary_size};
@@ -10,6 +10,7 @@ use super::terminal::say;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use netsy_api::operator::{PrefixSize, UsageRequest, UsageResponse};
+use netsy_api::printable::escaped;
 use netsy_node::report::ClusterStatus;
 use serde_json::{Value, json};
 use std::ffi::OsString;

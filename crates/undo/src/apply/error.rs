@@ -2,6 +2,7 @@
 
 use super::cluster::ClusterError;
 use netsy_api::ids::Revision;
+use netsy_api::printable;
 
 pub(super) type Result<T, E = ApplyError> = std::result::Result<T, E>;
 
@@ -62,9 +63,6 @@ pub enum WriteFailure {
     KeepsChanging,
 }
 
-/// Escapes control characters, quotes and invalid UTF-8, as the commands do when they print a key.
 fn quoted(key: &[u8]) -> String {
-    let parts =
-        key.utf8_chunks().map(|part| format!("{}{}", part.valid().escape_debug(), part.invalid().escape_ascii()));
-    format!("\"{}\"", parts.collect::<String>())
+    format!("\"{}\"", printable::escaped(key))
 }

@@ -3,7 +3,7 @@
 use super::value_view::ViewArgs;
 use super::yaml;
 use crate::command::backup::freshness;
-use crate::command::output::{self, escaped};
+use crate::command::output;
 use crate::command::progress;
 use crate::command::source::subject::SubjectArgs;
 use crate::command::source::{self, SourceArgs, point};
@@ -11,6 +11,7 @@ use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use netsy_api::printable;
+use netsy_api::printable::escaped;
 use netsy_backup::{Point, Values};
 use netsy_undo::Scope;
 use serde_json::Value;

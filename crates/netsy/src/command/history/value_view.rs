@@ -1,10 +1,11 @@
 //! Prints values, and what differs between them, for people.
 
-use crate::command::output::{self, escaped};
+use crate::command::output;
 use crate::command::secrets::Secrets;
 use crate::logs;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
+use netsy_api::printable::escaped;
 use netsy_undo::{Difference, Object, Part};
 use serde_json::Value;
 use std::io::{self, IsTerminal, Seek, Write};

@@ -4,12 +4,13 @@
 
 use super::query::{self, Query};
 use crate::command::history::{deleted, get, yaml};
-use crate::command::output::{self, escaped};
+use crate::command::output;
 use crate::command::secrets::Secrets;
 use crate::command::source::shell::Commands;
 use crate::command::undo::report;
 use anyhow::{Context, bail};
 use netsy_api::ids::Revision;
+use netsy_api::printable::escaped;
 use netsy_backup::{Moment, utc};
 use netsy_runtime::progress::Progress;
 use netsy_undo::{

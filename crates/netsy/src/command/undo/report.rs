@@ -1,10 +1,11 @@
 //! Puts a plan, and what it leaves out or endangers, into words.
 
-use crate::command::output::{count, escaped, text};
+use crate::command::output::{count, text};
 use crate::command::source::shell::Commands;
 use crate::command::status_text::binary_size;
 use crate::logs;
 use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
+use netsy_api::printable::escaped;
 use netsy_undo::{
     ApplyError, ClaimFault, ClusterError, ExpectedClaim, Prepared, Remainder, Review, Shortage, Skip, UndoPlan,
     Warnings,

@@ -4,7 +4,7 @@ mod plan;
 
 use super::undelete::plan::{Planning, Proposal};
 use super::{Confirmation, UndoArgs, report};
-use crate::command::output::{count, escaped, text};
+use crate::command::output::{count, text};
 use crate::command::progress;
 use crate::command::source::point;
 use crate::command::source::shell::Commands;
@@ -13,6 +13,7 @@ use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy_api::ids::Revision;
+use netsy_api::printable::escaped;
 use netsy_backup::Point;
 use netsy_undo::{
     ApplyError, ExpectedClaim, IfOutdated, Layout, ProblemReason, Protection, RETAIN, Revisions, Scope, Skip,
