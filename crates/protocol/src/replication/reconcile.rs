@@ -99,18 +99,6 @@ impl Runs {
         self.0.get(at..).unwrap_or_default()
     }
 
-    /// The runs of the entries in `(after, through]`. The last run is cut off at `through`.
-    pub fn between(&self, after: LogIndex, through: LogIndex) -> Vec<Run> {
-        let mut runs: Vec<Run> = vec![];
-        for run in self.after(after) {
-            let last_index = run.last_index.min(through);
-            if runs.last().map_or(after, |r| r.last_index) < last_index {
-                runs.push(Run { term: run.term, last_index });
-            }
-        }
-        runs
-    }
-
     /// Removes the entries after `last_index`.
     pub fn truncate(&mut self, last_index: LogIndex) {
         let keep = self.0.partition_point(|run| run.last_index <= last_index);
