@@ -7,7 +7,7 @@ use crate::cluster::auth::user::User;
 use crate::cluster::repair::files;
 use netsy_api::authpb::permission::Type;
 use netsy_api::etcdserverpb as pb;
-use netsy_e2e::nodes::{Nodes, voters_in};
+use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{eventually, ops, served};
 use std::path::Path;
 use std::process::Command;
@@ -47,8 +47,7 @@ async fn record(archive: &Archive, binary: &Path) {
     if archive.has_backup() {
         let bucket = format!("--bucket=file://{}", nodes.store().display());
         let backup = format!("--to=file://{}", directory.join("backup").display());
-        let allow_stopped = ["backup", &bucket, &backup, "--allow-stale"];
-        nodes.run_netsy(&allow_stopped[..3]).or_else(|_| nodes.run_netsy(&allow_stopped)).expect("a backup");
+        nodes.run_netsy(&["backup", &bucket, &backup]).expect("a backup");
         archive.restore(&nodes, &directory.join("restored"));
     }
 
@@ -65,8 +64,7 @@ async fn record(archive: &Archive, binary: &Path) {
 /// Starts the nodes, and waits until all are voters.
 async fn start(nodes: &mut Nodes) {
     nodes.start().await;
-    let has_three_voters = || nodes.command(1, &["member", "list"]).is_ok_and(|list| voters_in(&list) == 3);
-    eventually("three voters", has_three_voters).await;
+    nodes.await_voters(3).await;
 }
 
 /// Writes a history with a compaction, a deletion, leases and binary data, partly in a snapshot and partly after it.
