@@ -120,14 +120,18 @@ pub struct ElectionsView {
     #[prost(bool, tag = "2")]
     pub without_bucket: bool,
 }
+/// Announces a claim to the members. The cluster moves only once a voter has reached that claim.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveBucketRequest {
-    /// The ID of the claim in the new bucket, as 32 hexadecimal digits. If it is empty, nothing changes.
+    /// The ID of the claim in the new bucket, as 32 hexadecimal digits. If it is empty, nothing is announced.
     #[prost(string, tag = "1")]
     pub claim: ::prost::alloc::string::String,
-    /// The new bucket, for messages and for the members' restart check.
+    /// The new bucket, with its endpoint, for messages.
     #[prost(string, tag = "2")]
     pub url: ::prost::alloc::string::String,
+    /// The number in the claim.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveBucketResponse {
@@ -146,9 +150,9 @@ pub struct MoveBucketResponse {
     /// How many voters can be down while the others elect and commit.
     #[prost(uint32, tag = "6")]
     pub spare_voters: u32,
-    /// The Primary's bucket records that the cluster has left it.
-    #[prost(bool, tag = "7")]
-    pub is_old_bucket_marked: bool,
+    /// The number for a new claim. 0 from release 0.5.0.
+    #[prost(uint64, tag = "8")]
+    pub next_number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDataKeyRequest {

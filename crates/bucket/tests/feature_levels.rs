@@ -94,8 +94,9 @@ fn the_origin_of_copies_min_is_stable_and_needs_no_new_level() {
 
 #[test]
 fn the_objects_of_a_move_are_stable_and_no_claim_is_a_manifest() {
-    let claim = Claim::new("prod", ClusterIdentity(0x1234), Nonce(9));
+    let claim = Claim::new("prod", ClusterIdentity(0x1234), Nonce(9), 0);
     check_fixture("claim", &claim);
+    check_fixture("claim-numbered", &Claim::new("prod", ClusterIdentity(0x1234), Nonce(9), 2));
     let refused = ClusterManifest::from_json(&claim.to_json().unwrap()).unwrap_err();
     assert!(refused.to_string().contains("cluster prod is moving here"), "{refused}");
 
@@ -103,6 +104,13 @@ fn the_objects_of_a_move_are_stable_and_no_claim_is_a_manifest() {
         |number| Destination { number, claim: Nonce(number.into()), url: format!("s3://bucket-{number}") };
     let mut manifest: ClusterManifest = schema_2("cluster");
     manifest.set_moved_here(&destination(1));
+    let mut stopped = manifest.clone();
+    stopped.set_stopped_to_move(&destination(2));
+    check_fixture("cluster-stopped-to-move", &stopped);
+    assert_eq!((stopped.moved_to(), stopped.left_for()), (None, Some(destination(2))));
+    stopped.term = stopped.term.next();
+    assert_eq!(stopped.left_for(), None, "the cluster has come back");
+
     manifest.set_moved_to(&destination(2));
     check_fixture("cluster-moved", &manifest);
     assert_eq!((manifest.moves(), manifest.moved_to()), (1, Some(destination(2))));

@@ -20,7 +20,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::{Ordering, compiler_fence};
 
-const FILE_NAME: &str = "commit-mark";
+pub(crate) const FILE_NAME: &str = "commit-mark";
 const RECORD_BYTES: usize = 32;
 const FILE_BYTES: usize = 2 * RECORD_BYTES;
 /// Odd, so that different entries have different check values.

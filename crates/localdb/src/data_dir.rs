@@ -1,9 +1,10 @@
 //! The data directory: its files and its lock.
 
-use crate::{Error, files};
+use crate::{Error, commit_mark, files};
 use parking_lot::Mutex;
 use std::fs::{File, TryLockError};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,6 +21,8 @@ static RESTORES: AtomicU64 = AtomicU64::new(0);
 /// without a database is harmless: SQLite removes it when it creates the next one.
 const SUFFIXES: [&str; 8] =
     ["", "-wal", "-shm", "-journal", WATERMARK_SUFFIX, DAMAGE_SUFFIX, KEYS_SUFFIX, DELETED_KEYS_SUFFIX];
+/// The files without which committed entries are lost.
+const CONTENT_SUFFIXES: [&str; 2] = ["", "-wal"];
 /// The index cache and its deletion log.
 pub(crate) const KEYS_SUFFIX: &str = "-keys";
 pub(crate) const DELETED_KEYS_SUFFIX: &str = "-keys-deleted";
@@ -36,13 +39,22 @@ fn is_restore_file(name: &str) -> bool {
     SUFFIXES.contains(&suffix) && (stem == "restore" || numbered())
 }
 
+/// Does not open the file: closing any descriptor of a database would release SQLite's locks on it.
+fn file_id(path: &Path) -> std::io::Result<FileId> {
+    path.metadata().map(|file| (file.dev(), file.ino()))
+}
+
 /// The locked data directory.
 pub(crate) struct DataDir {
     path: PathBuf,
     database: PathBuf,
     /// Held while the database is in use. The kernel releases the lock when the process exits, even in a crash.
     lock: Mutex<Option<File>>,
+    /// The device and inode of each of the [`CONTENT_SUFFIXES`], as the writer opened them.
+    opened: Mutex<[Option<FileId>; 2]>,
 }
+
+type FileId = (u64, u64);
 
 impl DataDir {
     /// The path of the database in a data directory.
@@ -78,7 +90,36 @@ impl DataDir {
             .and_then(|()| lock.write_all(note.as_bytes()))
             .map_err(|e| Error::io(&lock_path, "writing", e))?;
 
-        Ok(Self { path: path.to_path_buf(), database: Self::database_in(path), lock: Mutex::new(Some(lock)) })
+        let lock = Mutex::new(Some(lock));
+        Ok(Self { path: path.to_path_buf(), database: Self::database_in(path), lock, opened: Mutex::default() })
+    }
+
+    /// The files in the data directory at `path` that opening it reads and writes. They need not exist.
+    pub(crate) fn files_in(path: &Path) -> Vec<PathBuf> {
+        let mut files = vec![path.join(LOCK_FILE), path.join(commit_mark::FILE_NAME)];
+        files.extend(SUFFIXES.map(|suffix| Self::companion(&Self::database_in(path), suffix)));
+        files
+    }
+
+    /// Records which files the writer has just opened.
+    pub(crate) fn record_opened(&self) {
+        *self.opened.lock() = CONTENT_SUFFIXES.map(|suffix| file_id(&Self::companion(&self.database, suffix)).ok());
+    }
+
+    /// Fails unless the paths still lead to the files that the writer has open.
+    pub(crate) fn check_opened(&self) -> Result<(), Error> {
+        let opened = *self.opened.lock();
+        for (suffix, opened) in CONTENT_SUFFIXES.into_iter().zip(opened) {
+            let path = Self::companion(&self.database, suffix);
+            let found = match file_id(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                other => Some(other.map_err(|e| Error::io(&path, "looking up", e))?),
+            };
+            if opened.is_some() && found != opened {
+                return Err(Error::Unlinked { path });
+            }
+        }
+        Ok(())
     }
 
     /// Releases the lock. The database must no longer be in use.
@@ -177,6 +218,25 @@ mod tests {
         assert_eq!(open(), first);
         stop_before("db.sqlite3-wal");
         assert_ne!(open(), first);
+    }
+
+    #[test]
+    fn a_database_that_its_path_no_longer_leads_to_could_not_be_opened_again() {
+        type Fault = fn(&Path) -> std::io::Result<()>;
+        let faults: [Fault; 3] = [
+            |data| std::fs::remove_dir_all(data),
+            |data| std::fs::remove_file(data.join("db.sqlite3-wal")),
+            |data| std::fs::write(data.join("new"), "").and(std::fs::rename(data.join("new"), data.join("db.sqlite3"))),
+        ];
+        for fault in faults {
+            let dir = tempfile::tempdir().expect("a directory");
+            let data = dir.path().join("data");
+            let (_writer, readers, _) = LocalDb::open(&data, &OpenOptions::new("test")).expect("open");
+            readers.rehearse_open().expect("in place");
+
+            fault(&data).expect("changed");
+            assert!(matches!(readers.rehearse_open(), Err(Error::Unlinked { .. })));
+        }
     }
 
     #[test]

@@ -13,6 +13,12 @@ pub enum Error {
         /// The data directory.
         folder: PathBuf,
     },
+    /// A file that the writer has open was deleted, moved or replaced.
+    #[error("{} was deleted, moved or replaced, so this node's copy ends with its process: move it back, or restart this node alone, which then loads a new copy", path.display())]
+    Unlinked {
+        /// Where the file was.
+        path: PathBuf,
+    },
     /// The database belongs to another cluster (R11).
     #[error("{} belongs to cluster {found:?}, not to {wanted:?}: correct cluster_id, or give this node another data directory", path.display())]
     OtherCluster {

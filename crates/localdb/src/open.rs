@@ -99,6 +99,7 @@ impl LocalDb {
             preallocate_wal(&conn, path)?;
         }
         coalesce_wal_writes(&conn, &shared.wal_bytes).map_err(|e| Error::sqlite(path, "opening", e))?;
+        shared.dir.record_opened();
 
         let checkpointer = Checkpointer::start(path, shared.vfs.as_deref(), Arc::clone(&shared.checkpoint_errors))?;
         report_wal_frames(&conn, &checkpointer.state().frames);
@@ -114,6 +115,11 @@ impl LocalDb {
     /// The file that a process locks while it uses `dir`.
     pub fn lock_file(dir: &Path) -> std::path::PathBuf {
         dir.join(crate::data_dir::LOCK_FILE)
+    }
+
+    /// The files in `dir` that [`open`](Self::open) reads and writes, if they exist.
+    pub fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
+        DataDir::files_in(dir)
     }
 
     /// Whether `dir` holds a database.

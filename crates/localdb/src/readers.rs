@@ -5,6 +5,7 @@ use crate::connection::{self, PAGE_BYTES, Role};
 use crate::damage::Damage;
 use crate::row_codec::{RowHead, SELECT_VALUE};
 use crate::shared::Shared;
+use crate::state::State;
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, Position, Revision, UnixMillis};
 use netsy_api::log::{Entry, Row};
@@ -291,7 +292,23 @@ impl Readers {
         self.pool.shared.dir.unlock();
     }
 
+    /// Fails unless the next process would find this database at its path. Opens it again, and reads its state but no rows.
+    pub fn rehearse_open(&self) -> Result<(), Error> {
+        // A restore waits for every reader before it replaces the files.
+        let _no_restore = self.reserve()?;
+        let shared = self.shared();
+        shared.dir.check_opened()?;
+
+        let conn = connection::open(self.path(), shared.vfs.as_deref(), Role::Reader)?;
+        self.in_read_transaction(&conn, |conn| State::load(conn, self.path())).map(drop)
+    }
+
     pub(crate) fn acquire(&self) -> Result<PooledConnection, Error> {
+        self.connected(self.reserve()?)
+    }
+
+    /// Takes a place in the pool, with an idle connection if there is one.
+    fn reserve(&self) -> Result<PooledConnection, Error> {
         netsy_runtime::serving::assert_may_wait();
         let mut state = self.pool.state.lock();
         while !state.closed && (state.paused || (state.idle.is_empty() && state.in_use >= CONNECTIONS_MAX)) {
@@ -301,7 +318,7 @@ impl Readers {
         state.in_use += 1;
         let idle = state.idle.pop();
         drop(state);
-        self.connected(PooledConnection { connection: idle, pool: Arc::clone(&self.pool) })
+        Ok(PooledConnection { connection: idle, pool: Arc::clone(&self.pool) })
     }
 
     /// Borrows several connections atomically. Holding one while waiting for another would deadlock with a restore,

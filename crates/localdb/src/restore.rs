@@ -231,6 +231,7 @@ impl Writer {
         checkpoint::preallocate_wal(&conn, &path)?;
         coalesce_wal_writes(&conn, &self.shared.wal_bytes).map_err(|e| Error::sqlite(&path, "opening", e))?;
         self.shared.dir.sync()?;
+        self.shared.dir.record_opened();
         self.checkpointer.open_connection(&path, vfs)?;
         connection::report_wal_frames(&conn, &self.checkpointer.state().frames);
         self.conn = conn;

@@ -108,6 +108,10 @@ pub(crate) enum TaskError {
     PeerRequest(#[from] prost::DecodeError),
     #[error(transparent)]
     Aborted(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    Access(#[from] netsy_objects::probe::NoAccess),
+    #[error("the move has not begun: {0}")]
+    Move(ChangeError),
     #[error("another snapshot has replaced the local database")]
     ReplacedBySnapshot,
     #[error("a restore has replaced the local database")]

@@ -27,7 +27,7 @@
 //! | `upkeep` | Snapshots, garbage collection, bucket checks and repair |
 //! | `api`, `membership`, `status` | [`Node`]'s methods: for clients; for changes of the members; for the status and its verdicts |
 //! | `refill` | Refilling a bucket, and moving to another |
-//! | `lifecycle` | Startup, wiring, incoming peer traffic and shutdown |
+//! | `lifecycle` | Startup and its rehearsal, wiring, incoming peer traffic and shutdown |
 //!
 //! A component above `driver` reports to it through a trait of its own, such as `write::LogEvents`.
 
@@ -101,7 +101,7 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::{ChangeError, RequestError},
     host::observation::Observation,
-    lifecycle::settings::{NextStart, SettingsReader, StartFiles},
+    lifecycle::rehearsal::{NextStart, Obstacle, SettingsReader, Side, StartSettings, rehearse},
     lifecycle::start::ask_members::ask_members,
     membership::recover::RECOVERY_WARNING,
     netsy_mvcc::PrefixQuota,
@@ -110,6 +110,6 @@ pub use {
     refill::bucket_move::MoveView,
     refusal::{Refusal, StartFailure},
     status::{health::NodeHealth, tolerance::Tolerance},
-    telemetry::{conditions::Condition, probes::Probed},
+    telemetry::{conditions::Condition, probes::Probed, rehearsals::Depth},
     upkeep::verdict::{Restorability, RestoreState},
 };

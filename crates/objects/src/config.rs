@@ -85,6 +85,11 @@ impl BucketConfig {
         crate::provider::endpoint_note(self)
     }
 
+    /// For the file provider, the directory that keys are relative to.
+    pub fn directory(&self) -> Option<PathBuf> {
+        (self.provider == Provider::File).then(|| self.path.join(&self.key_prefix))
+    }
+
     /// The settings for a local directory.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         BucketConfig { path: path.into(), ..Self::new(Provider::File) }

@@ -42,6 +42,4 @@ pub use bucket::{
     Version,
 };
 pub use config::{BucketConfig, Encryption, Provider};
-pub use provider::{
-    Buckets, LATENCY_VARIABLE, Wire, chain, check_ca_bundle, dns_suffix, fs_ops, open, open_over, open_read_only,
-};
+pub use provider::{Buckets, LATENCY_VARIABLE, Wire, chain, dns_suffix, fs_ops, open, open_over, open_read_only};

@@ -5,9 +5,11 @@
 //! then in races. A store that fails is rejected with the name of the failed check. The probe costs about ten round
 //! trips.
 
+mod access;
 mod conditions;
 pub mod live;
 
+pub use access::{AccessCheck, NoAccess};
 pub use conditions::{ConditionCheck, probe_conditions, probe_for_restart};
 
 use crate::layout::PROBE_PREFIX;

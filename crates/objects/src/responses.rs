@@ -98,22 +98,6 @@ impl Responses {
         let now = Instant::now();
         state.outcome_in_flight(kinds, now).or_else(|| state.outcome_of_ended(kinds, now))
     }
-
-    /// Whether the last write has failed, although the store still serves reads, as after a change of its permissions.
-    pub fn serves_only_reads(&self) -> bool {
-        let state = self.0.lock();
-        let now = Instant::now();
-        let last = |access: Access| state.ended.iter().rfind(|ended| ended.request.access == access);
-        let is_recent = |ended: &Ended| now.saturating_duration_since(ended.at) < OUTCOME_TTL;
-
-        // The HTTP client retries a failed read, so that shows only as a wait.
-        let is_waiting_read = |request: &Request| {
-            request.access == Access::Read && now.saturating_duration_since(request.began) >= WAIT_MAX
-        };
-        let reads_succeed = last(Access::Read).is_some_and(|read| read.error.is_none() && is_recent(read));
-        let writes_fail = last(Access::Write).is_some_and(|write| write.error.is_some() && is_recent(write));
-        writes_fail && reads_succeed && !state.in_flight.values().any(is_waiting_read)
-    }
 }
 
 impl State {
@@ -217,22 +201,6 @@ mod tests {
         assert_eq!(outcome_of_a_hung(Access::Read, unavailable).await, Some(error));
         assert_eq!(outcome_of_a_hung(Access::Read, None).await, Some(Outcome::Silence));
         assert_eq!(outcome_of_a_hung(Access::Write, unavailable).await, Some(Outcome::Silence));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_store_serves_only_reads_while_its_last_write_alone_has_failed() {
-        let refused = || Err(BucketError::unavailable("put", "k", "status code: 403"));
-        let responses = Responses::default();
-        for (access, result, expected) in [
-            (Access::Write, refused(), false),
-            (Access::Read, Ok(()), true),
-            (Access::Read, refused(), false),
-            (Access::Read, Ok(()), true),
-            (Access::Write, Ok(()), false),
-        ] {
-            end_with(&responses, access, result).await;
-            assert_eq!(responses.serves_only_reads(), expected);
-        }
     }
 
     #[tokio::test(start_paused = true)]

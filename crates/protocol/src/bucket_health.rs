@@ -1,4 +1,7 @@
-//! Whether this node can reach object storage (section 4). Only liveness depends on it.
+//! Whether this node can use object storage (section 4). Only liveness depends on it.
+//!
+//! A store can serve reads while it refuses every write. So a failed write leads to a test write, and once that has
+//! failed too, no read counts as a success until a write does.
 
 use crate::config::Millis;
 use crate::election::health::BUCKET_TIMEOUT;
@@ -8,6 +11,18 @@ use crate::event::BucketResult;
 const FAILING_MAX: Millis = 1_000;
 /// So is this much time without a response, as every node reads the manifest every two seconds.
 const SILENCE_MAX: Millis = 3_000;
+/// The pause between a failed write and the test write. The write's own retry usually succeeds first.
+const TEST_PAUSE: Millis = 1_000;
+/// For this long, a write shows that the node could upload as the Primary.
+const WRITE_EVIDENCE_TTL: Millis = 10_000;
+
+/// What a call does with the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+    TestWrite,
+}
 
 #[derive(Default)]
 pub(crate) struct BucketHealth {
@@ -19,6 +34,11 @@ pub(crate) struct BucketHealth {
     calls_failing_since: Option<Millis>,
     /// When `calls_failing_since` was last cleared.
     recovered_at: Option<Millis>,
+    /// Since when only a write can show whether this node can use the bucket.
+    in_doubt_since: Option<Millis>,
+    last_read: Option<Millis>,
+    /// A test write has failed, and no write has succeeded since.
+    is_read_only: bool,
 }
 
 impl BucketHealth {
@@ -36,9 +56,27 @@ impl BucketHealth {
         self.silent_for(now) > 2 * BUCKET_TIMEOUT
     }
 
-    /// Whether requests succeed, and one has since a Primary that [is unreachable](Self::is_unreachable) first failed.
-    pub(crate) fn responds(&self, now: Millis) -> bool {
-        self.is_stable(now) && is_recent(self.last_success, now)
+    /// Whether this node has written lately, and a request has succeeded since a Primary that
+    /// [is unreachable](Self::is_unreachable) first failed.
+    pub(crate) fn could_upload(&self, now: Millis) -> bool {
+        self.is_stable(now) && is_recent(self.last_success, now) && self.has_write_evidence(now)
+    }
+
+    fn has_write_evidence(&self, now: Millis) -> bool {
+        self.last_write.is_some_and(|at| now.saturating_sub(at) <= WRITE_EVIDENCE_TTL)
+    }
+
+    /// Schedules a test write, unless a recent write shows that this node could upload.
+    pub(crate) fn seek_write_evidence(&mut self, now: Millis) {
+        if !self.has_write_evidence(now) {
+            self.in_doubt_since.get_or_insert(now.saturating_sub(TEST_PAUSE));
+        }
+    }
+
+    /// Whether to send a test write. While reads fail too, it could show nothing.
+    pub(crate) fn is_test_due(&self, now: Millis) -> bool {
+        let serves_reads = is_recent(self.last_read, now);
+        serves_reads && self.in_doubt_since.is_some_and(|since| now >= since + TEST_PAUSE)
     }
 
     fn silent_for(&self, now: Millis) -> Millis {
@@ -46,20 +84,43 @@ impl BucketHealth {
     }
 
     /// Records the result of one of the engine's own calls.
-    pub(crate) fn record(&mut self, now: Millis, result: &BucketResult) {
+    pub(crate) fn record(&mut self, now: Millis, access: Access, result: &BucketResult) {
         match result {
-            BucketResult::Unknown | BucketResult::Refused(_) => {
-                self.failing_since.get_or_insert(now);
-                self.calls_failing_since.get_or_insert(now);
-            }
-            _ => self.record_success(now),
-        }
-        if *result == BucketResult::Done {
-            self.last_write = Some(now);
+            BucketResult::Unknown | BucketResult::Refused(_) => self.record_failure(now, access),
+            BucketResult::Done | BucketResult::Sealed(_) => self.record_write(now),
+            // A write that lost a race may have been a mere read.
+            _ => self.record_read(now),
         }
     }
 
-    pub(crate) fn record_success(&mut self, now: Millis) {
+    fn record_failure(&mut self, now: Millis, access: Access) {
+        self.failing_since.get_or_insert(now);
+        self.calls_failing_since.get_or_insert(now);
+        match access {
+            Access::Read => self.last_read = None,
+            Access::Write => _ = self.in_doubt_since.get_or_insert(now),
+            Access::TestWrite => {
+                self.is_read_only = true;
+                self.in_doubt_since = Some(now);
+            }
+        }
+    }
+
+    pub(crate) fn record_read(&mut self, now: Millis) {
+        self.last_read = Some(now);
+        if !self.is_read_only {
+            self.record_success(now);
+        }
+    }
+
+    pub(crate) fn record_write(&mut self, now: Millis) {
+        self.last_write = Some(now);
+        self.in_doubt_since = None;
+        self.is_read_only = false;
+        self.record_success(now);
+    }
+
+    fn record_success(&mut self, now: Millis) {
         self.last_success = Some(now);
         self.failing_since = None;
         if self.calls_failing_since.take().is_some() {
@@ -69,6 +130,7 @@ impl BucketHealth {
 
     pub(crate) fn record_upload_failure(&mut self, now: Millis) {
         self.failing_since.get_or_insert(now);
+        self.in_doubt_since.get_or_insert(now);
     }
 
     /// Time since the last successful response, if there was one.
@@ -106,4 +168,45 @@ impl BucketHealth {
 
 fn is_recent(at: Option<Millis>, now: Millis) -> bool {
     at.is_some_and(|at| now.saturating_sub(at) <= BUCKET_TIMEOUT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_do_not_hide_a_store_that_refuses_writes() {
+        let mut health = BucketHealth::new(0);
+        health.record_upload_failure(1_000);
+        health.record_read(1_500);
+        assert!(!health.is_test_due(1_500) && health.is_test_due(2_000));
+
+        health.record(2_000, Access::TestWrite, &BucketResult::Refused("403".to_owned()));
+        health.record_read(6_000);
+        assert!(health.is_unreachable(6_000) && health.is_test_due(6_000));
+
+        health.record(6_000, Access::TestWrite, &BucketResult::Done);
+        assert!(!health.is_unreachable(6_000) && !health.is_failing() && !health.is_test_due(7_500));
+    }
+
+    #[test]
+    fn only_a_write_shows_that_a_node_could_upload() {
+        let mut health = BucketHealth::new(0);
+        health.record_read(20_000);
+        assert!(!health.could_upload(20_000) && !health.is_test_due(20_000));
+
+        health.seek_write_evidence(20_000);
+        assert!(health.is_test_due(20_000));
+        health.record(20_100, Access::TestWrite, &BucketResult::Done);
+        assert!(health.could_upload(20_100));
+    }
+
+    #[test]
+    fn no_test_is_sent_while_reads_fail_too() {
+        let mut health = BucketHealth::new(0);
+        health.record_read(900);
+        health.record(1_000, Access::Write, &BucketResult::Unknown);
+        health.record(1_100, Access::Read, &BucketResult::Unknown);
+        assert!(!health.is_test_due(2_500));
+    }
 }

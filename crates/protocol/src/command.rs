@@ -74,6 +74,9 @@ pub enum BucketCall {
         /// The incarnation that the registration must have.
         incarnation: Incarnation,
     },
+    /// Gives this node's registration a new nonce, to show that the bucket takes its writes. The result is also `Done` if
+    /// the registration is missing or another write came first.
+    TestWrite,
     /// Lists the object log to its end and reads what the local database lacks.
     ///
     /// The driver offers each part to the engine as a `LogPiece` and executes the resulting commands before storing it.

@@ -12,6 +12,7 @@
 
 use crate::boot::Boot;
 use crate::bucket_health::BucketHealth;
+use crate::command::BucketCall;
 use crate::command::Command;
 use crate::config::{Config, Millis, Start};
 use crate::delegation::Delegations;
@@ -194,7 +195,7 @@ impl Engine {
             }
             Event::ManifestRead(call, state) => {
                 if let Some(purpose) = self.outbox.complete(call) {
-                    self.bucket.record_success(self.now);
+                    self.bucket.record_read(self.now);
                     self.on_manifest_read(purpose, ManifestRead::Found(state));
                 }
             }
@@ -204,7 +205,7 @@ impl Engine {
                 }
             }
             Event::ChunkUploaded { term, seq, last } => {
-                self.bucket.record_success(self.now);
+                self.bucket.record_write(self.now);
                 self.on_chunk_uploaded(term, seq, last);
             }
             Event::ChunkTaken { term, by } => self.on_chunk_taken(term, by),
@@ -225,11 +226,12 @@ impl Engine {
             Event::StopWithBucketCheck => self.on_stop_with_bucket_check(),
             Event::BucketChecked(term) => self.on_bucket_checked(term),
             Event::GiveUpVote => self.config.may_rest = false,
+            Event::KeepVote => self.config.keeps_vote = true,
             Event::BucketTested { term, passed } => self.on_bucket_tested(term, passed),
             Event::TermReused { source, term, first } => self.on_term_reused(source, term, first),
             Event::BucketAhead(term) => self.on_bucket_ahead(term),
             Event::Resume { delegation, promised } => self.on_resume(delegation, promised),
-            Event::MoveBucket { claim, url } => self.on_move_bucket(claim, url),
+            Event::MoveBucket(destination) => self.on_move_bucket(destination),
             Event::FoundClaim(claim) => self.delegations.claim = claim,
         }
     }
@@ -322,13 +324,22 @@ impl Engine {
         }
         self.tick_witness();
         self.revoke_if_wanted();
+        self.test_write_if_due();
+    }
+
+    fn test_write_if_due(&mut self) {
+        // The test rewrites the registration, which a stopping node is about to mark.
+        let may_test = self.bucket.is_test_due(self.now) && !self.lifecycle.is_stopping();
+        if may_test && !self.outbox.in_flight(|purpose| matches!(purpose, Purpose::TestWrite)) {
+            self.outbox.call_bucket(Purpose::TestWrite, BucketCall::TestWrite);
+        }
     }
 
     // ---- object storage responses ----
 
     fn on_bucket_done(&mut self, call: CallId, result: BucketResult) {
         let Some(purpose) = self.outbox.complete(call) else { return };
-        self.bucket.record(self.now, &result);
+        self.bucket.record(self.now, purpose.access(), &result);
         match purpose {
             Purpose::RefreshManifest
             | Purpose::ReadConfirmation { .. }
@@ -347,7 +358,7 @@ impl Engine {
             Purpose::Seal(term) => self.on_seal(term, result),
             Purpose::CheckSeal(term, seq) => self.on_check_seal(term, seq, result),
             Purpose::MarkSelf => self.on_marked_self(result),
-            Purpose::MarkOther => {}
+            Purpose::MarkOther | Purpose::TestWrite => {}
         }
     }
 

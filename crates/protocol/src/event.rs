@@ -60,7 +60,7 @@ pub enum BucketResult {
     Manifest(Option<Manifest>),
     /// The result of `ReadLock`, or `None` if there is no lock.
     Lock(Option<ElectorLock>),
-    /// A swap or `MarkStopped` succeeded.
+    /// A swap, `MarkStopped` or `TestWrite` succeeded.
     Done,
     /// A swap failed because the object is not the expected version.
     Lost,
@@ -221,6 +221,8 @@ pub enum Event {
     BucketChecked(Term),
     /// A stop is to leave the voters even if the others form a quorum, because this database will not be used again.
     GiveUpVote,
+    /// A stop is to keep the vote whatever the settings say, because the next process may start on a claimed bucket (R31).
+    KeepVote,
     /// The result of `Command::TestBucket`.
     BucketTested { term: Term, passed: bool },
     /// The bucket has entries or a term that the Primary of this term lacks (R28).
@@ -229,8 +231,8 @@ pub enum Event {
     TermReused { source: LogSource, term: Term, first: LogIndex },
     /// The last Primary of a stopped cluster is to lead these voters, in a term after `promised` (R21).
     Resume { delegation: Delegation, promised: Term },
-    /// An operator moves the cluster to the bucket that holds `claim` (R31).
-    MoveBucket { claim: Nonce, url: String },
+    /// A voter has reached this claim by its own settings, so the cluster is to move there (R31).
+    MoveBucket(Destination),
     /// The claim that this process has last found in its bucket, or that the bucket was filled under.
     FoundClaim(Option<Nonce>),
 }

@@ -216,6 +216,8 @@ mutants! {
     ElectionForgetsMove "R31: a voter promises a term to an election whose record lacks its move";
     OldBucketRefilled "R31: a Primary refills a bucket that the cluster has left";
     AnyClaimFilled "R31: a Primary fills a claimed bucket that is not the destination of a complete move";
+    OutdatedClaimFollowed "R31: a Primary moves to a claim that a later move has made void";
+    OldRegistrationRefuses "R31: a registration in the new bucket refuses a member that still has the old one";
     VotersGrowAroundDead "R10: a newcomer is added beside a silent voter, instead of in its place";
     RemovalKeepsVote "R26: a member's tombstone is committed although its vote could not be taken";
     CorruptManifestStops "R19: a corrupt manifest is an error, instead of counting as missing";

@@ -1,5 +1,6 @@
 //! The engine's outputs for the driver, in order, and the object storage calls that await a response.
 
+use crate::bucket_health::Access;
 use crate::command::{BucketCall, Command, LocalOp, Note, Report};
 use crate::config::Millis;
 use crate::delegation::{Elections, NoOp};
@@ -35,6 +36,31 @@ pub(crate) enum Purpose {
     CheckSeal(Term, ChunkSeq),
     MarkSelf,
     MarkOther,
+    TestWrite,
+}
+
+impl Purpose {
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Self::RefreshManifest
+            | Self::ReadConfirmation { .. }
+            | Self::ChangeRead(_)
+            | Self::ElectionRead(_)
+            | Self::LockRead
+            | Self::Nodes
+            | Self::Load(_)
+            | Self::CheckSeal(..) => Access::Read,
+            Self::ChangeSwap(_)
+            | Self::FirstManifest(_)
+            | Self::Announce(_)
+            | Self::ElectionSwap(_)
+            | Self::LockSwap(_)
+            | Self::Seal(_)
+            | Self::MarkSelf
+            | Self::MarkOther => Access::Write,
+            Self::TestWrite => Access::TestWrite,
+        }
+    }
 }
 
 pub(crate) struct Outbox {

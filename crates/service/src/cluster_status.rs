@@ -9,18 +9,18 @@ use netsy_node::report::{
     Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
 };
 use netsy_node::{
-    ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Progress, Restorability, SnapshotSeen, StatusView,
+    Depth, ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Progress, Restorability, SnapshotSeen, StatusView,
     Tolerance,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The status of this node, without `commit` and `history`. It makes every connected node begin a restart check, whose
-/// result a later status has.
-pub async fn of(service: &Service) -> ClusterStatus {
+/// The status of this node, without `commit` and `history`. It makes every connected node begin a rehearsal of this
+/// `depth`, whose result a later status has.
+pub async fn of(service: &Service, depth: Depth) -> ClusterStatus {
     let node = service.node();
-    let (status_view, health) = tokio::join!(node.status_view(), node.health_of_nodes());
+    let (status_view, health) = tokio::join!(node.status_view(), node.health_of_nodes(depth));
     let verdict = node.restorability().await;
 
     let status = node.status();

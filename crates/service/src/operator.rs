@@ -104,7 +104,11 @@ pub(crate) async fn move_bucket(
         if !(1..=Destination::URL_BYTES_MAX).contains(&request.url.len()) {
             return Err(invalid(&format!("the bucket's URL must have 1 to {} bytes", Destination::URL_BYTES_MAX)));
         }
-        until(cx.deadline, change_is_late, service.node.move_bucket(claim, request.url)).await?.map_err(declined)?;
+        if request.number == 0 {
+            return Err(invalid(&"this command is from an earlier release: use the nodes' release of netsy"));
+        }
+        let destination = Destination { number: request.number, claim, url: request.url };
+        until(cx.deadline, change_is_late, service.node.announce_move(destination)).await?.map_err(declined)?;
     } else {
         service.node.check_move().map_err(declined)?;
     }
@@ -117,7 +121,7 @@ pub(crate) async fn move_bucket(
         claim: view.claim.map(|claim| claim.to_string()).unwrap_or_default(),
         voters: view.voters.iter().map(NodeId::to_string).collect(),
         spare_voters: u32::try_from(view.spare_voters).unwrap_or(u32::MAX),
-        is_old_bucket_marked: view.is_old_bucket_marked,
+        next_number: view.next_number,
     }))
 }
 

@@ -81,6 +81,7 @@ impl Scenario {
             if rng.chance(400) {
                 let how = Move {
                     is_old_store_dead: rng.chance(400),
+                    has_bad_target: rng.chance(400),
                     restarts_early: rng.chance(200),
                     abandons_first_target: rng.chance(200),
                     pause: rng.range(0, 3_000),

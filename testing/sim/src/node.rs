@@ -11,7 +11,7 @@ use netsy_net::Listener;
 use netsy_node::membership::{Join, MemberFlags};
 use netsy_node::{
     Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, Refusal, StartError, StartFailure,
-    StartFiles, wait_for_bucket,
+    StartSettings, wait_for_bucket,
 };
 use netsy_runtime::simulation::{self, Point, Simulator};
 use netsy_service::auth::AuthOptions;
@@ -225,8 +225,8 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
     settings.keep_vote_on_stop = *world.keeps_votes.lock();
     settings.stated_durability.quorum = world.stated_quorums.lock().get(&process.machine).copied();
     if world.scenario.checks_restart || !world.scenario.lasting_faults.is_empty() {
-        // The restart check has no files to read here, but it dials.
-        settings.start_files = Some(StartFiles { read_settings: None, certificates: vec![] });
+        // The rehearsal has no settings to read here, but it dials, and uses the bucket.
+        settings.rehearsal = Some(StartSettings::default());
     }
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
     let has_cluster = world.store.lock().objects.contains_key(netsy_objects::layout::CLUSTER);

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 /// Every node serves within this many milliseconds after the faults end.
 pub const SETTLE_MAX: u64 = 30_000;
 /// A move to another bucket, with its restarts, ends within this many milliseconds after the faults.
-const MOVE_MAX: u64 = 90_000;
+const MOVE_MAX: u64 = 120_000;
 /// An operator waits this long before declaring voters lost.
 const RECOVER_AFTER: u64 = 3_000;
 /// Without requests, all nodes and the bucket agree after this long: leases expire and uploads fall due.

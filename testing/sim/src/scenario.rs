@@ -61,9 +61,11 @@ pub enum Loss {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     pub is_old_store_dead: bool,
-    /// One node gets the new settings when the bucket is claimed, but the move has not been requested.
+    /// A client claims and announces a bucket that no node ever gets, before the operator does and again afterwards.
+    pub has_bad_target: bool,
+    /// One node gets the new settings when the bucket is claimed, but the claim has not been announced.
     pub restarts_early: bool,
-    /// The cluster first moves to a bucket that only one node ever gets.
+    /// The operator first claims a bucket that only one node ever gets.
     pub abandons_first_target: bool,
     /// The time before each restart.
     pub pause: u64,

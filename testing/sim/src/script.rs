@@ -47,7 +47,7 @@ pub fn run<F: Future<Output = ()> + Send + 'static>(
 
 /// A script's handle on the simulated cluster.
 pub struct Cluster {
-    world: Arc<World>,
+    pub(crate) world: Arc<World>,
     next_client: AtomicU32,
 }
 
@@ -151,6 +151,12 @@ impl Cluster {
     /// Takes the volume away from a node that is down, or puts it back.
     pub fn mount(&self, node: usize, is_mounted: bool) {
         self.world.machine(node).mount(is_mounted).expect("a writable directory");
+    }
+
+    /// The boot counter in a node's registration in the bucket.
+    pub fn registered_boot(&self, node: usize) -> Option<u64> {
+        let registration: Registration = self.world.store.lock().read(&layout::node(&node_id(node)))?;
+        Some(registration.boot)
     }
 
     /// Deletes a node's registration from the bucket.

@@ -7,6 +7,7 @@ use crate::run::{SETTLE_MAX, describe, wait_until};
 use crate::scenario::{DiskFate, Fault};
 use crate::world::{World, sleep};
 use netsy_history::{Op, Request};
+use netsy_node::Depth;
 use netsy_node::report::ClusterStatus;
 use netsy_service::cluster_status;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ const NOTICED_AFTER: u64 = 8_000;
 /// Most verdicts are requested within this many further milliseconds, and the others within the second limit.
 const EARLY_VERDICT_MAX: u64 = 3_000;
 const LATE_VERDICT_MAX: u64 = 60_000;
-/// How many times the status is requested for one verdict, a second apart. The first request starts the restart checks.
-const REQUESTS: u64 = 4;
+/// How many times the status is requested for one verdict, a second apart. The first request starts the rehearsals.
+const REQUESTS_MAX: u64 = 20;
 /// `--check` passes within this many milliseconds after every fault has healed.
 const ALL_CLEAR_MAX: u64 = 60_000;
 /// A node that can dial nobody waits for its peers to list the registrations, which they do every 30 s.
 const REJOIN_MAX: u64 = 30_000 + SETTLE_MAX;
 
-/// A status whose restart checks must be at most `age_max` old, as after the command line's wait.
+/// A status whose rehearsals must be at most `age_max` old, as after the command line's wait.
 struct Verdicts {
     status: ClusterStatus,
     age_max: Duration,
@@ -74,18 +75,21 @@ pub(crate) async fn run(world: &Arc<World>) {
 async fn ask(world: &World) -> Option<Verdicts> {
     let process = world.pick(&world.started())?;
     let began = world.now();
-    for _ in 1..REQUESTS {
-        status_of(&process).await?;
+    let mut verdicts = Verdicts { status: status_of(&process).await?, age_max: Duration::ZERO };
+    for _ in 1..REQUESTS_MAX {
         sleep(1_000).await;
+        let age_max = Duration::from_millis(world.now() - began);
+        verdicts = Verdicts { status: status_of(&process).await?, age_max };
+        if verdicts.status.without_recent_restart_check(age_max).is_empty() {
+            break;
+        }
     }
-
-    let age_max = Duration::from_millis(world.now() - began);
-    Some(Verdicts { status: status_of(&process).await?, age_max })
+    Some(verdicts)
 }
 
 async fn status_of(process: &Process) -> Option<ClusterStatus> {
     let service = process.state.lock().running.as_ref()?.service.clone();
-    process.run(async move { cluster_status::of(&service).await }).await
+    process.run(async move { cluster_status::of(&service, Depth::Bucket).await }).await
 }
 
 impl Verdicts {

@@ -49,7 +49,7 @@ fn an_idle_cluster_costs_at_most_three_dollars_a_month() {
 }
 
 #[test]
-fn the_restart_check_adds_no_requests_to_an_idle_cluster() {
+fn the_rehearsal_adds_no_requests_to_an_idle_cluster() {
     let reads = |checks_restart| {
         let scenario = Scenario { elections: Elections::Voters, checks_restart, ..idle(3, 150_000, 150_000, &[]) };
         clean(scenario).count("bucket GET")

@@ -118,10 +118,11 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::OldBucketElects,
     Mutant::OldBucketBreaksTie,
     Mutant::ElectionForgetsMove,
-    // In `moves.rs`.
-    Mutant::OldBucketRefilled,
-    Mutant::AnyClaimFilled,
+    Mutant::OutdatedClaimFollowed,
     // In `races/`.
+    Mutant::AnyClaimFilled,
+    Mutant::OldBucketRefilled,
+    Mutant::OldRegistrationRefuses,
     Mutant::ApplyIgnoresInstall,
     Mutant::CompactionDeletesFromSnapshot,
     Mutant::DurableAfterFailedCommit,

@@ -104,7 +104,7 @@ impl Claims {
         let recorded = fields.and_then(CompleteUntil::of).map(|recorded| recorded.time);
         let reach = fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         let has_every_write =
-            manifest.is_some_and(|manifest| commits_only_in_bucket(manifest) && manifest.moved_to().is_none());
+            manifest.is_some_and(|manifest| commits_only_in_bucket(manifest) && manifest.left_for().is_none());
 
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),

@@ -121,7 +121,7 @@ impl Timeline {
         let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
         let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
         let moved_to = match found {
-            Some(ClusterObject::Manifest(manifest)) => manifest.moved_to().map(|destination| destination.url),
+            Some(ClusterObject::Manifest(manifest)) => manifest.left_for().map(|destination| destination.url),
             _ => None,
         };
         Ok(Self { claims, opened_at, moved_to, damage: Mutex::new(damage), ..timeline })

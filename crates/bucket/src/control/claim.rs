@@ -4,7 +4,7 @@ use crate::control::extras;
 use crate::control::feature_level::FeatureLevel;
 use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ClusterIdentity, Nonce};
+use netsy_api::ids::{ClusterIdentity, Nonce, Term};
 use netsy_objects::bucket::{Bucket, BucketError, Version};
 use netsy_objects::layout;
 use netsy_objects::layout::PROBE_PREFIX;
@@ -25,6 +25,13 @@ pub struct Claim {
     pub cluster_uid: ClusterIdentity,
     /// Random.
     pub claim: Nonce,
+    /// The number of the move that it is for. 0 from release 0.5.0, whose command made the move itself.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub number: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl JsonObject for Claim {
@@ -56,8 +63,8 @@ pub enum ClaimError {
 
 impl Claim {
     /// `claim` must be random.
-    pub fn new(cluster_id: &str, cluster_uid: ClusterIdentity, claim: Nonce) -> Self {
-        Self { schema_version: SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), cluster_uid, claim }
+    pub fn new(cluster_id: &str, cluster_uid: ClusterIdentity, claim: Nonce, number: u64) -> Self {
+        Self { schema_version: SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), cluster_uid, claim, number }
     }
 
     /// The claim in `bucket`, if its `cluster.json` is one.
@@ -82,26 +89,40 @@ impl Claim {
         }
     }
 
-    /// Claims `bucket`, and returns the ID that it then holds. An earlier claim stays only if it is the cluster's
-    /// `current` one, because a deposed Primary could still fill the bucket under any other.
-    pub async fn write(&self, bucket: &dyn Bucket, current: Option<Nonce>) -> Result<Nonce, ClaimError> {
+    /// Claims `bucket`, and returns the claim that it then holds. An earlier claim stays if it is for the same move, which a
+    /// member may just be making, or is the cluster's `current` one. A deposed Primary could fill the bucket under any other.
+    pub async fn write(&self, bucket: &dyn Bucket, current: Option<Nonce>) -> Result<Self, ClaimError> {
         let (earlier, version) = self.check_target(bucket).await?.unzip();
-        if let Some(earlier) = earlier.filter(|earlier| Some(earlier.claim) == current) {
-            return Ok(earlier.claim);
+        let stays = |earlier: &Self| earlier.number == self.number || Some(earlier.claim) == current;
+        if let Some(earlier) = earlier.filter(stays) {
+            return Ok(earlier);
         }
 
         let json = self.to_json()?;
         let is_mine = |found: &[u8]| found == json;
         match swap_resolved(bucket, layout::CLUSTER, version.as_ref(), json.clone().into(), &is_mine).await? {
-            Resolved::Mine(_) => Ok(self.claim),
+            Resolved::Mine(_) => Ok(self.clone()),
             Resolved::Theirs(_) | Resolved::Missing => Err(ClaimError::Changed { bucket: bucket.describe() }),
         }
+    }
+
+    /// The move to this claim, whose bucket is at `url`.
+    pub fn destination(&self, url: String) -> Destination {
+        Destination { number: self.number, claim: self.claim, url }
     }
 
     /// Why the bucket has no manifest.
     pub fn refusal(&self) -> String {
         format!("cluster {} is moving here, and has not filled this bucket yet: see `netsy status`", self.cluster_id)
     }
+}
+
+/// The last node has stopped in `term`, while a move was pending.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StopToMove {
+    term: Term,
+    #[serde(flatten)]
+    destination: Destination,
 }
 
 impl ClusterManifest {
@@ -113,6 +134,18 @@ impl ClusterManifest {
     /// Where the cluster went from this bucket, which it will never use again.
     pub fn moved_to(&self) -> Option<Destination> {
         extras::MOVED_TO.get(&self.extra)
+    }
+
+    /// Where the cluster went or, if its last node stopped in order to move, was about to go. Another term here shows that it
+    /// has stayed.
+    pub fn left_for(&self) -> Option<Destination> {
+        let stop = extras::STOPPED_TO_MOVE.get(&self.extra).filter(|stop| stop.term == self.term);
+        self.moved_to().or(stop.map(|stop| stop.destination))
+    }
+
+    pub fn set_stopped_to_move(&mut self, destination: &Destination) {
+        let stop = StopToMove { term: self.term, destination: destination.clone() };
+        extras::STOPPED_TO_MOVE.set(&mut self.extra, &stop);
     }
 
     /// How often the cluster had moved when it began to use this bucket.

@@ -174,11 +174,15 @@ impl ClusterObject {
     /// `None` if there is no such object.
     pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, ReadError> {
         let Some(object) = retried(bucket, || bucket.get(layout::CLUSTER)).await? else { return Ok(None) };
-        let read = match Placeholder::from_json(&object.bytes) {
+        Ok(Some((Self::decode(&object.bytes)?, object.version)))
+    }
+
+    pub fn decode(json: &[u8]) -> Result<Self, ReadError> {
+        let decoded = match Placeholder::from_json(json) {
             Ok(placeholder) => Ok(Self::Placeholder(placeholder)),
-            Err(_) => ClusterManifest::from_json(&object.bytes).map(|manifest| Self::Manifest(Box::new(manifest))),
+            Err(_) => ClusterManifest::from_json(json).map(|manifest| Self::Manifest(Box::new(manifest))),
         };
-        Ok(Some((read.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))?, object.version)))
+        decoded.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))
     }
 
     /// Writes it by compare-and-swap. Returns `None` if another write came first.

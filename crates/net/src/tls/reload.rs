@@ -74,6 +74,12 @@ pub trait CertificateFiles: Send + Sync + 'static {
     /// Reloads the files, and fails if a node that started with them now would exit or be refused. Blocks.
     fn check(&self) -> Result<(), TlsError>;
 
+    /// Whether a client that knows the node as `host` accepts the name in its certificate.
+    fn covers(&self, host: &str) -> bool;
+
+    /// Whether a client that trusts the same CAs as the node accepts the issuer of its certificate.
+    fn is_from_trusted_ca(&self) -> bool;
+
     /// Describes the certificates that expire soon. `now` is in seconds of Unix time.
     fn warnings(&self, now: i64) -> Vec<ExpiryWarning>;
 }

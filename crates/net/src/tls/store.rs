@@ -145,6 +145,15 @@ impl CertificateFiles for TlsStore {
         Material::load(&self.files, contents, &self.owner).map(drop)
     }
 
+    fn covers(&self, host: &str) -> bool {
+        Self::covers(self, host)
+    }
+
+    /// No other certificate loads.
+    fn is_from_trusted_ca(&self) -> bool {
+        true
+    }
+
     fn warnings(&self, now: i64) -> Vec<ExpiryWarning> {
         let material = self.material.get();
         let mut warnings = material.expiry.warnings(&self.files.server_cert, &self.files.client_cert, now);

@@ -1,6 +1,6 @@
-//! `netsy cluster move`: moves a running cluster to another bucket (R31).
+//! `netsy cluster move`: claims another bucket for a running cluster, which moves once a voter has reached it (R31).
 
-use super::cluster_args::ClusterArgs;
+use super::cluster_args::{ClusterArgs, as_url};
 use super::config_live;
 use super::node_client::NodeArgs;
 use super::source::location;
@@ -12,7 +12,8 @@ use netsy_api::destination::Destination;
 use netsy_api::ids::Nonce;
 use netsy_api::operator::{MoveBucketRequest, MoveBucketResponse};
 use netsy_bucket::control::claim::Claim;
-use netsy_objects::{BucketConfig, Provider};
+use netsy_bucket::control::process::bucket_location;
+use netsy_objects::BucketConfig;
 use std::path::PathBuf;
 
 const METHOD: &str = "MoveBucket";
@@ -30,38 +31,47 @@ pub struct MoveArgs {
 }
 
 pub fn run(args: MoveArgs) -> anyhow::Result<()> {
+    // A bucket whose scheme was forgotten must not become a directory on this machine.
+    ensure!(
+        as_url(&args.to).is_some() || args.to.is_file(),
+        "--to {:?} is neither a URL nor a cluster file: write s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY",
+        args.to
+    );
     let loaded = ClusterArgs { config: None, cluster_id: None }.load_target(Some(&args.to))?.loaded;
     let target = location::prepared(loaded)?;
-    let url = config::location::url(&target.storage);
-    ensure!(url.len() <= Destination::URL_BYTES_MAX, "--to has over {} bytes: shorten it", Destination::URL_BYTES_MAX);
 
     let cluster: MoveBucketResponse = args.node.call(METHOD, &MoveBucketRequest::default())?;
+    ensure!(cluster.next_number > 0, "the Primary runs an earlier release: finish the upgrade first");
     let uid = cluster.cluster_uid.parse().context("the cluster's identity")?;
-    let claim = Claim::new(&cluster.cluster_id, uid, random_nonce()?);
-    block_on(check_target(&claim, &target.storage))?;
-    config_live::run(&target, false)?;
+    let claim = Claim::new(&cluster.cluster_id, uid, random_nonce()?, cluster.next_number);
+    let url = block_on(check_target(&claim, &target.storage))?;
+    ensure!(url.len() <= Destination::URL_BYTES_MAX, "--to has over {} bytes: shorten it", Destination::URL_BYTES_MAX);
+    config_live::run(&target, None)?;
 
     say(&plan(&cluster, &url))?;
-    ensure!(args.yes || confirms("Move the cluster?")?, "nothing was done; confirm with y, or pass --yes");
+    ensure!(args.yes || confirms("Claim that bucket?")?, "nothing was done; confirm with y, or pass --yes");
 
     let claim = block_on(async {
         let bucket = netsy_objects::open(&target.storage).await?.data;
         Ok(claim.write(&*bucket, cluster.claim.parse().ok()).await?)
     })?;
-    let request = MoveBucketRequest { claim: claim.to_string(), url: url.clone() };
-    let moved = args.node.call(METHOD, &request).context(
-        "the move is not confirmed, and may still take effect. Run this command again before you change any node's settings",
-    )?;
-    say(&next_steps(&moved, &url))
+    let request = MoveBucketRequest { claim: claim.claim.to_string(), url: url.clone(), number: claim.number };
+    let announced: anyhow::Result<MoveBucketResponse> = args.node.call(METHOD, &request);
+    announced
+        .context("the nodes may not know of the claim. Run this command again before you change their settings")?;
+    say(&next_steps(&url))
 }
 
-/// Fails unless the target is empty, or holds an unused claim of this cluster.
-async fn check_target(claim: &Claim, storage: &BucketConfig) -> anyhow::Result<()> {
-    let is_new_directory = storage.provider == Provider::File && !storage.path.join(&storage.key_prefix).exists();
-    if !is_new_directory {
-        claim.check_target(&*netsy_objects::open_read_only(storage).await?).await?;
+/// Fails unless the target is empty, or holds an unused claim of this cluster. Returns its URL, with the endpoint.
+async fn check_target(claim: &Claim, storage: &BucketConfig) -> anyhow::Result<String> {
+    let url = config::location::url(storage);
+    if storage.directory().is_some_and(|directory| !directory.exists()) {
+        return Ok(url);
     }
-    Ok(())
+
+    let bucket = netsy_objects::open_read_only(storage).await?;
+    claim.check_target(&*bucket).await?;
+    Ok(bucket_location(url, &bucket.endpoint()))
 }
 
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -78,9 +88,11 @@ fn random_nonce() -> anyhow::Result<Nonce> {
 fn plan(cluster: &MoveBucketResponse, url: &str) -> String {
     let MoveBucketResponse { cluster_id, store, voters, spare_voters, .. } = cluster;
     let mut text = format!(
-        "\nCluster {cluster_id} will leave {store} for good, and move to {url}.\n\n\
-         - Uploads stop until a voter has restarted with the new settings. Until the new bucket has a snapshot, writes \
-         are only on the disks of {}, as in etcd. Every node must keep its data directory.\n\
+        "\nCluster {cluster_id} will move from {store} to {url}.\n\n\
+         - Nothing changes until a voter has restarted with the new bucket and can write to it. The cluster then leaves \
+         the old bucket for good.\n\
+         - From then until the new bucket has a snapshot, writes are only on the disks of {}, as in etcd. Every node must \
+         keep its data directory.\n\
          - The history stays in the old bucket. The new one begins with the present state.\n",
         voters.join(", ")
     );
@@ -90,16 +102,12 @@ fn plan(cluster: &MoveBucketResponse, url: &str) -> String {
     text + "\n"
 }
 
-fn next_steps(moved: &MoveBucketResponse, url: &str) -> String {
-    let old_bucket = if moved.is_old_bucket_marked {
-        "The old bucket is marked as moved, so backup jobs fail on it."
-    } else {
-        "The old bucket could not be marked as moved. Should it return, start no node and no backup job on it."
-    };
+fn next_steps(url: &str) -> String {
     format!(
-        "The cluster has left its old bucket, and uploads nothing now. {old_bucket}\n\n\
+        "The bucket is claimed. The cluster still uses the old one.\n\n\
          1. Restart each node with the bucket {url} and its credentials, one at a time.\n\
-         2. Point the backup job there too.\n\n\
-         `netsy status` lists the nodes that still need the new settings. The move has ended when `netsy status --check` passes.\n"
+         2. Run the backup job once more on the old bucket, and then point it at the new one.\n\n\
+         `netsy status` lists the nodes that still need the new settings. The move has ended when `netsy status --check` \
+         passes without a warning about it.\n"
     )
 }

@@ -1,14 +1,15 @@
 //! `netsy config check`.
 
 use super::cluster_args::{ClusterArgs, as_url};
-use super::config_live;
 use super::status_text::aligned;
 use super::terminal::say;
+use super::{config_live, rehearsal};
 use crate::command::etcd;
 use crate::config::{self, Effective, SettingSource};
 use crate::logs;
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use netsy_node::Depth;
 
 #[derive(Subcommand)]
 pub enum ConfigCommand {
@@ -23,7 +24,7 @@ pub struct CheckArgs {
     /// Check a member of `netsy etcd`; implied by etcd's flags or ETCD_* variables.
     #[arg(long)]
     etcd: bool,
-    /// Also test the bucket and the wrapping keys, and estimate the monthly cost.
+    /// Rehearse the whole start on this machine, test the bucket thoroughly, and estimate the monthly cost.
     #[arg(long)]
     live: bool,
     /// The member's flags, as for `netsy etcd`.
@@ -35,15 +36,13 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let ConfigCommand::Check(args) = command;
     let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment(args.live);
     let is_etcd_mode = args.etcd || !args.flags.is_empty() || is_implied;
-    let (config, is_named) = if is_etcd_mode {
+    let (config, next) = if is_etcd_mode {
         let mut warnings = vec![];
-        let (config, effective) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
+        let (config, effective, next) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
         say(&table(&effective))?;
         logs::config_warnings(&warnings);
         logs::on_stderr("These are the settings of `netsy etcd`.");
-
-        // Otherwise a member takes the name of the cluster in the bucket.
-        (config, effective.iter().any(|line| line.key == "cluster_id" && matches!(line.source, SettingSource::File)))
+        (config, next)
     } else {
         let mut loaded = args.cluster.load().inspect_err(|_| {
             logs::on_stderr(
@@ -60,12 +59,15 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
             keep_existing_location(&mut loaded)?;
         }
         let has_file = args.cluster.config.as_deref().is_some_and(|value| as_url(value).is_none());
-        (loaded.config, has_file || args.cluster.cluster_id.is_some())
+        let mut next = loaded.config.next_start();
+        next.cluster_id.take_if(|_| !has_file && args.cluster.cluster_id.is_none());
+        (loaded.config, next)
     };
 
     if args.live {
-        return config_live::run(&config, is_named);
+        return config_live::run(&config, Some(&next));
     }
+    rehearsal::check(&next, Depth::Files)?;
     logs::config_warnings(config.storage.endpoint_warning().as_slice());
     Ok(())
 }

@@ -3,14 +3,12 @@
 use super::keys::StoredKey;
 use super::terminal::say;
 use crate::config::ClusterConfig;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use netsy_api::printable;
-use netsy_bucket::control::claim::Claim;
-use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::snapshot::PART_BYTES_TARGET;
-use netsy_node::accepts_name;
+use netsy_node::{Depth, NextStart, Obstacle};
 use netsy_objects::probe::live::{self, Step};
-use netsy_objects::{BucketConfig, Buckets, Provider, layout};
+use netsy_objects::{BucketConfig, Provider, layout};
 use std::time::{Duration, Instant};
 
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
@@ -27,15 +25,15 @@ const CHUNK_DOLLARS: f64 = PUT_DOLLARS + (68.0 * GET_DOLLARS + 8.0 * PUT_DOLLARS
 /// How long the first request may retry. A node would wait for a store that is down, but an operator should not.
 const CONTACT_RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// `is_named`: the operator has chosen `cluster_id`, so a cluster in the bucket must have it.
-pub fn run(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
+/// Also rehearses the `next` start, if the bucket is for one.
+pub fn run(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
-    let result = runtime.block_on(check(config, is_named));
+    let result = runtime.block_on(check(config, next));
     runtime.shutdown_background();
     result
 }
 
-async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
+async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Result<()> {
     let provider = config.storage.provider;
     let scratch = if provider == Provider::File { Some(scratch_directory(&config.storage)?) } else { None };
     let mut storage = config.storage.clone();
@@ -65,11 +63,17 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
     live::check(&*buckets.data, PART_BYTES_TARGET, &mut on_step).await;
 
     let traits = buckets.metrics.bucket_traits();
-    if is_named && failed == 0 {
+    // The rehearsal would repeat the store's failures.
+    if let Some(next) = next.filter(|_| failed == 0) {
         let began = Instant::now();
-        let problem = check_cluster(config, &buckets).await.err().map(|error| format!("{error:#}"));
-        failed += usize::from(problem.is_some());
-        say(&line("the cluster in the bucket, if any", began.elapsed(), problem.as_deref(), None))?;
+        let obstacles = netsy_node::rehearse(next, Depth::Bucket).await;
+        failed += obstacles.len();
+        if obstacles.is_empty() {
+            say(&line("rehearse a start", began.elapsed(), None, None))?;
+        }
+        for Obstacle { step, error, .. } in obstacles {
+            say(&line(&format!("rehearse a start: the {}", step.name()), began.elapsed(), Some(&error), None))?;
+        }
     }
 
     for (key, only) in config.encryption.wrapping_keys.iter().zip(config.encryption.each()) {
@@ -112,41 +116,6 @@ async fn contact(storage: &BucketConfig) -> anyhow::Result<()> {
     say(&line(&name, began.elapsed(), problem.as_ref().map(|error| error.reason.as_str()), None))?;
     ensure!(problem.is_none(), "the store cannot be reached: check storage.endpoint, the network and the credentials");
     Ok(())
-}
-
-/// Fails if a node with these settings would refuse what the bucket holds.
-async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Result<()> {
-    let storage = &config.storage;
-    let bucket = match storage.provider {
-        Provider::File if !storage.path.join(&storage.key_prefix).exists() => return Ok(()),
-        // The tests ran in another directory.
-        Provider::File => netsy_objects::open_read_only(storage).await?,
-        _ => buckets.data.clone(),
-    };
-    if let Some((claim, _)) = Claim::read(&*bucket).await? {
-        let name = claim.cluster_id;
-        ensure!(
-            // A claim does not say whether a restore has named its cluster.
-            netsy_node::restore_accepts_name(&name, &config.cluster_id),
-            "cluster {name:?} is moving to this bucket: correct cluster_id, or use another"
-        );
-        return Ok(());
-    }
-
-    match ClusterObject::read(&*bucket).await? {
-        Some((ClusterObject::Manifest(manifest), _)) if let Some(destination) = manifest.moved_to() => {
-            bail!("the cluster has moved from this bucket to {}: name that one", destination.url)
-        }
-        Some((ClusterObject::Manifest(manifest), _)) if !accepts_name(&manifest, &config.cluster_id) => bail!(
-            "the bucket holds cluster {:?}, but cluster_id is {:?}: correct cluster_id, or use another bucket or prefix",
-            manifest.cluster_id,
-            config.cluster_id
-        ),
-        Some((ClusterObject::Placeholder(placeholder), _)) => {
-            bail!("no node starts on {}: {}", layout::CLUSTER, placeholder.refusal())
-        }
-        _ => Ok(()),
-    }
 }
 
 /// A temporary directory on the store's file system. Opening the store itself would create it, owned by this user.
@@ -237,7 +206,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = serde_json::json!({ "provider": "file", "path": directory.path().join("new/store") });
         let file = serde_json::json!({ "cluster_id": "c", "storage": storage });
-        run(&crate::config::from_json(&file).expect("valid").config, true).expect("a suitable store");
+        run(&crate::config::from_json(&file).expect("valid").config, None).expect("a suitable store");
         assert_eq!(directory.path().read_dir().expect("a directory").count(), 0);
     }
 }

@@ -4,8 +4,9 @@ use super::systemd;
 use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
-use netsy::launch::{self, Host, Launch, Mode, Outcome, StartStatus};
+use netsy::launch::{self, Host, Launch, Listen, Mode, Outcome, StartStatus};
 use netsy_api::ids::ClusterIdentity;
+use netsy_net::tls::RELOAD_INTERVAL;
 use netsy_node::{Node, StartError, failpoint, open_files};
 use netsy_objects::Buckets;
 use netsy_server::Server;
@@ -28,6 +29,18 @@ pub trait NodeCommand: Mode {
     /// Whether a requested stop exits with status 0 even before the node served, or with its drain incomplete.
     fn stop_always_succeeds(&self) -> bool {
         false
+    }
+}
+
+impl NodeCommand for Listen {
+    fn name(&self) -> &str {
+        self.node_id.as_str()
+    }
+
+    fn watch_certificates(&self) {
+        if let Some(tls) = &self.tls {
+            tokio::spawn(tls.clone().watch(RELOAD_INTERVAL));
+        }
     }
 }
 

@@ -2,10 +2,9 @@
 
 use super::auth::AuthArgs;
 use super::cluster_args::ClusterArgs;
-use super::listen::NetsyMode;
 use super::terminal::say;
 use super::tls::TlsArgs;
-use super::{reread, run_node};
+use super::{rehearsal, run_node};
 use crate::logs::{self, LogArgs};
 use crate::{config, input};
 use anyhow::{Context, anyhow, ensure};
@@ -13,7 +12,7 @@ use clap::Args;
 use netsy::launch::{Launch, Listen};
 use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_node::{NextStart, SettingsReader};
+use netsy_node::{Depth, NextStart, SettingsReader};
 use netsy_objects::BucketConfig;
 use netsy_server::Options;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -72,7 +71,7 @@ pub struct ServerArgs {
     /// Resume the cluster with this identity from its bucket, although its nodes trusted another CA.
     #[arg(long, env = "NETSY_RESUME_CLUSTER", value_name = "IDENTITY", value_parser = run_node::cluster_uid)]
     resume_cluster: Option<ClusterIdentity>,
-    /// Validate the cluster file, flags, variables, certificates and wrapping keys, then exit without starting the node.
+    /// Rehearse the start: test the settings, certificates, data directory, addresses, bucket and wrapping keys, then exit.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -199,24 +198,21 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
     })
 }
 
-/// Each of the `own_storage` settings leads to this node's data.
+/// Lets the node that has `started` read its cluster file again. Its flags and variables cannot change. `configured` is the
+/// storage in the file, for which the node may use an earlier location.
 fn settings_reader(
     cluster: ClusterArgs,
     auth: AuthArgs,
     options: &Options,
-    own_storage: [BucketConfig; 2],
+    configured: BucketConfig,
+    started: NextStart,
 ) -> Option<SettingsReader> {
     let files: Vec<_> = cluster.config.iter().chain(options.auth.key_files()).cloned().collect();
-    reread::settings_reader(files, move || {
+    rehearsal::settings_reader(files, move || {
         let config = cluster.load()?.config;
         auth.options()?;
-        let changed_bucket = reread::changed_bucket(&own_storage, &config.storage)?;
-        Ok(NextStart {
-            cluster_id: Some(config.cluster_id),
-            keys: config.encryption,
-            changed_bucket,
-            ..NextStart::default()
-        })
+        let storage = if config.storage == configured { started.storage.clone() } else { Some(config.storage) };
+        Ok(NextStart { cluster_id: Some(config.cluster_id), storage, keys: config.encryption, ..started.clone() })
     })
 }
 
@@ -231,17 +227,21 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let scheme = if args.insecure_loopback_only { "http" } else { "https" };
     let peers = run_node::peer_urls("--peers (NETSY_PEERS)", args.peers.as_deref().unwrap_or_default(), scheme)?;
     let options = Options { auth: args.auth.options()?, ..Options::default() };
-    if args.check {
-        super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
-        return say(&format!("the configuration of node {node_id} is valid\n"));
-    }
 
     let configured_storage = loaded.config.storage.clone();
     super::config::keep_existing_location(&mut loaded)?;
-    let own_storage = [configured_storage, loaded.config.storage.clone()];
-    let read_settings = settings_reader(args.cluster, args.auth, &options, own_storage);
-
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
+    let start = listen.next_start(&loaded.config, &args.data_dir);
+    if args.check {
+        super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
+        rehearsal::check(&start, Depth::Bucket)?;
+        return say(&format!(
+            "the configuration of node {node_id} is valid
+"
+        ));
+    }
+
+    let read_settings = settings_reader(args.cluster, args.auth, &options, configured_storage, start);
     loaded.config.clear_nospace = loaded.config.clear_nospace.or(Some(true));
     let launch = Launch {
         feature_level_max: FeatureLevel(args.feature_level_max),
@@ -251,7 +251,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         read_settings,
         ..Launch::new(loaded.config, args.data_dir, listen.endpoints())
     };
-    run_node::run(&launch, &NetsyMode(listen), &|_| {})
+    run_node::run(&launch, &listen, &|_| {})
 }
 
 #[cfg(test)]

@@ -18,18 +18,21 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// With authentication enabled, the request for prefixes waits for a Primary. The rest of the status must not.
 const PREFIXES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `--check` and `--can-stop` wait for their evidence. A new Primary begins its first bucket check after five
-/// seconds, a restart check may dial for five seconds, and a replica reads the voters every two seconds.
-const VERDICT_WAIT_MAX: Duration = Duration::from_secs(15);
+/// seconds, a rehearsal may wait five seconds for the one before it and take as long, and a replica reads the voters every
+/// two seconds.
+const VERDICT_WAIT_MAX: Duration = Duration::from_secs(20);
+/// The status, with a request for a rehearsal that includes the bucket.
+const REHEARSAL_PATH: &str = "/status?rehearse";
 
 #[derive(Args)]
 pub struct StatusArgs {
     /// Print the raw status as JSON, without sampling rates for a second.
     #[arg(long)]
     json: bool,
-    /// Fail on any problem, or unless a recent check found the bucket restorable.
+    /// Make every node rehearse a restart. Fail on any problem, or unless a recent check found the bucket restorable.
     #[arg(long)]
     check: bool,
-    /// Fail unless the cluster keeps serving without this node.
+    /// Fail unless the cluster keeps serving without this node, and the node passes the rehearsal of a restart.
     #[arg(long, value_name = "NODE", conflicts_with = "check")]
     can_stop: Option<String>,
     #[command(flatten)]
@@ -48,7 +51,7 @@ struct Evidence {
     status: ClusterStatus,
     /// The same status, with the fields that this release does not know.
     json: Value,
-    /// An older restart check began before the command did.
+    /// An older rehearsal began before the command did.
     age_max: Duration,
 }
 
@@ -122,18 +125,18 @@ async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
 }
 
 /// Polls until the status has all that the verdict needs, or for [`VERDICT_WAIT_MAX`]. Each request for the status makes
-/// the nodes begin another restart check.
+/// the nodes begin another rehearsal.
 async fn await_evidence(node: &NodeArgs, question: Question) -> anyhow::Result<Evidence> {
     let began = Instant::now();
     if question == Question::CanStop {
         // A node keeps the reports of the others for a second, so those in the first status may predate this command.
-        fetch_json(node).await?;
+        get(node, REHEARSAL_PATH).await?;
         tokio::time::sleep(PAUSE).await;
     }
 
     loop {
         let age_max = began.elapsed();
-        let json = fetch_json(node).await?;
+        let json = get(node, REHEARSAL_PATH).await?;
         let status = ClusterStatus::from_json(&json)?;
 
         let is_pending = match question {
@@ -153,7 +156,11 @@ async fn fetch(node: &NodeArgs) -> anyhow::Result<ClusterStatus> {
 }
 
 pub(super) async fn fetch_json(node: &NodeArgs) -> anyhow::Result<Value> {
-    let (endpoint, code, body) = node.get("/status").await?;
+    get(node, "/status").await
+}
+
+async fn get(node: &NodeArgs, path: &str) -> anyhow::Result<Value> {
+    let (endpoint, code, body) = node.get(path).await?;
     let response: Option<Value> = serde_json::from_slice(&body).ok();
     if let Some(why) = response.as_ref().and_then(|response| response["starting"].as_str()) {
         bail!("node at {endpoint} has not started yet: {why}");

@@ -2,11 +2,21 @@
 
 use super::ClusterConfig;
 use netsy_api::ids::NodeId;
-use netsy_node::{NodeConfig, NodeSettings};
+use netsy_node::{NextStart, NodeConfig, NodeSettings};
 use netsy_server::ServerConfig;
 use std::path::PathBuf;
 
 impl ClusterConfig {
+    /// What the rehearsal of a start takes from these settings.
+    pub fn next_start(&self) -> NextStart {
+        NextStart {
+            cluster_id: Some(self.cluster_id.clone()),
+            storage: Some(self.storage.clone()),
+            keys: self.encryption.clone(),
+            ..NextStart::default()
+        }
+    }
+
     /// The node's settings, without advertised URLs.
     pub fn node_settings(&self, node_id: NodeId, data_dir: PathBuf) -> NodeSettings {
         let mut settings = NodeSettings::new(self.node_config(node_id, data_dir));

@@ -1,15 +1,17 @@
 //! A node whose id, addresses and certificates are known before it opens the bucket: every node but an etcd member.
 
 use super::{Launch, Mode, Prepared, StartStatus};
+use crate::config::ClusterConfig;
 use anyhow::Context;
 use async_trait::async_trait;
 use netsy_api::ids::NodeId;
 use netsy_net::Address;
 use netsy_net::tls::TlsStore;
-use netsy_node::{PeerEndpoint, open_files};
+use netsy_node::{NextStart, PeerEndpoint, Side, open_files};
 use netsy_objects::Buckets;
 use netsy_server::{Endpoint, Endpoints, Security, Tls};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 /// A node's id, and its listen and advertised addresses.
@@ -51,6 +53,27 @@ impl Listen {
         endpoints
     }
 
+    /// The start of this node, for its rehearsal.
+    pub fn next_start(&self, cluster: &ClusterConfig, data_dir: &Path) -> NextStart {
+        let addresses = |address: Option<SocketAddr>| Vec::from_iter(address.map(Address::Tcp));
+        let certificates = self.tls.clone().map(|tls| tls as _);
+        NextStart {
+            data_dir: Some(data_dir.to_owned()),
+            clients: Side { listen: addresses(self.client), advertised: self.client_urls(), certificates },
+            // Peers have the same certificates, and verify no host name.
+            peers: Side { listen: addresses(self.peer), ..Side::default() },
+            health: addresses(self.health),
+            ..cluster.next_start()
+        }
+    }
+
+    fn client_urls(&self) -> Vec<String> {
+        match self.client {
+            Some(client) if self.advertise_client.is_empty() => vec![self.url(client)],
+            _ => self.advertise_client.clone(),
+        }
+    }
+
     /// The URL of a listen address. A wildcard address is replaced by the host name.
     fn url(&self, addr: SocketAddr) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
@@ -65,12 +88,8 @@ impl Listen {
 #[async_trait]
 impl Mode for Listen {
     async fn prepare(&self, launch: &Launch, _: &Buckets, _: &StartStatus) -> anyhow::Result<Prepared> {
-        let certificates = self.tls.iter().map(|tls| tls.clone() as _);
-        let mut settings = launch.settings(self.node_id.clone(), certificates.collect());
-        settings.config.advertise_client = match self.client {
-            Some(client) if self.advertise_client.is_empty() => vec![self.url(client)],
-            _ => self.advertise_client.clone(),
-        };
+        let mut settings = launch.settings(self.node_id.clone(), self.next_start(&launch.cluster, &launch.data_dir));
+        settings.config.advertise_client = self.client_urls();
         settings.trusted_cas = self.tls.iter().flat_map(|tls| tls.ca_fingerprints()).collect();
         // Also without a peer port, startup may query the nodes that the bucket lists.
         settings.peer_tls = Some(self.tls.as_ref().map(|tls| tls.peers()));

@@ -15,12 +15,10 @@ use crate::config::ClusterConfig;
 use async_trait::async_trait;
 use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_net::tls::CertificateFiles;
-use netsy_node::{Node, NodeSettings, PeerEndpoint, SettingsReader, StartFiles};
+use netsy_node::{NextStart, Node, NodeSettings, PeerEndpoint, SettingsReader, StartSettings};
 use netsy_objects::Buckets;
 use netsy_server::{Endpoints, GatewayOptions, Options, Server};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// In the data directory: the URL of the node's bucket, for `--data-dir` of `netsy history` and its like.
 pub const BUCKET_URL_FILE: &str = "bucket-url";
@@ -59,14 +57,14 @@ impl Launch {
         }
     }
 
-    /// The settings of a node that has these `certificates`, for its [`Mode`] to complete.
-    pub fn settings(&self, node_id: NodeId, certificates: Vec<Arc<dyn CertificateFiles>>) -> NodeSettings {
+    /// The settings of a node that has `started` in this way, for its [`Mode`] to complete.
+    pub fn settings(&self, node_id: NodeId, started: NextStart) -> NodeSettings {
         let mut settings = self.cluster.node_settings(node_id, self.data_dir.clone());
         settings.feature_level_max = self.feature_level_max;
         settings.resume_cluster = self.resume_cluster;
         settings.peers.clone_from(&self.peers);
         settings.contains_panics = self.is_embedded;
-        settings.start_files = Some(StartFiles { read_settings: self.read_settings.clone(), certificates });
+        settings.rehearsal = Some(StartSettings { started, read_again: self.read_settings.clone() });
         settings
     }
 }

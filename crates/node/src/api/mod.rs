@@ -79,6 +79,7 @@ pub(crate) struct Components {
     pub(crate) conditions: Conditions,
     pub(crate) probes: Probes,
     pub(crate) index_cache_error: LastError,
+    pub(crate) refill_error: LastError,
     /// Holds a `Node` itself, so `finish` removes it.
     pub(crate) forwarded: RwLock<Option<Arc<dyn Forwarded>>>,
     /// Held during a membership change, so that its checks stay valid.

@@ -157,6 +157,13 @@ impl CacheWriter {
         blocking(move || writer.write_current()).await.map_err(io::Error::other)?
     }
 
+    /// Makes the next periodic save write the file, if that was deleted or damaged.
+    pub(crate) async fn forget_if_lost(self: &Arc<Self>) {
+        let writer = self.clone();
+        let forget = move || writer.saved.lock().take_if(|_| CacheFile::read(&writer.data_dir).is_none()).is_some();
+        let _ = blocking(forget).await;
+    }
+
     /// Writes the file, unless this node knows no manifest yet. Blocks.
     fn write_current(&self) -> io::Result<()> {
         // The contents are read under the lock, so that older contents never overwrite newer contents.

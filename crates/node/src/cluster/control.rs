@@ -128,6 +128,7 @@ impl ControlCalls {
             BucketCall::MarkStopped { node_id, incarnation } => {
                 mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| BucketResult::Done)
             }
+            BucketCall::TestWrite => self.rewrite_own_registration().await.map(|_| BucketResult::Done),
             BucketCall::LoadLog | BucketCall::CreateSeal { .. } | BucketCall::CheckSeal { .. } => {
                 let why = "not a coordination call: it belongs to the object log";
                 return Response::Other(BucketResult::Refused(why.to_string()));

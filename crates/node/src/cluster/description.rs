@@ -52,6 +52,8 @@ pub(crate) struct Description {
     /// The highest feature level that the node accepts. 0 from release 0.5.0.
     #[serde(default)]
     pub(crate) feature_level_max: u32,
+    /// How often the cluster had moved when it began to use the node's bucket (R31). `None` from release 0.5.0.
+    pub(crate) moves: Option<u64>,
 }
 
 /// What a node's database shows about the terms since its cluster stopped.
@@ -91,6 +93,7 @@ impl Description {
             leads_under: registry.leads_under(),
             disk: if unregistered { disk } else { None },
             feature_level_max: registry.store.feature_level_max.0,
+            moves: newest.as_ref().map(ClusterManifest::moves),
         }
     }
 }

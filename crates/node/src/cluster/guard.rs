@@ -9,6 +9,7 @@ use super::founding::has_formed;
 use crate::telemetry::outage::Restriction;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterIdentity, Nonce, Term};
+use netsy_bucket::control::claim::Claim;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_objects::gated::Gate;
 use netsy_objects::{Bucket, layout};
@@ -48,8 +49,19 @@ pub(crate) enum Mismatch {
     Replaced,
     /// The cluster has left this bucket for the one at `url` (R31). `is_marked` if the bucket itself says so.
     Moved { url: String, is_marked: bool },
-    /// The bucket is claimed for a move. `is_destination` if that is the move in this node's record.
-    Claimed { is_destination: bool },
+    /// The bucket is claimed for a move.
+    Claimed(ClaimState),
+}
+
+/// How a claim relates to the moves in this node's record (R31).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClaimState {
+    /// The cluster moves there once a voter has reached the claim.
+    Pending,
+    /// The cluster has left its previous bucket for this claim.
+    Destination,
+    /// The cluster has made another move since the claim.
+    Outdated,
 }
 
 impl KnownBucket {
@@ -129,7 +141,7 @@ impl Mismatch {
 
     /// Whether an operator's move is the cause.
     pub(crate) fn is_move(&self) -> bool {
-        matches!(self, Self::Moved { .. } | Self::Claimed { .. })
+        matches!(self, Self::Moved { .. } | Self::Claimed(_))
     }
 
     /// For a bucket that does not say that the cluster has left it for `destination`.
@@ -147,6 +159,8 @@ impl Mismatch {
             )
         };
 
+        let without_majority = "If no majority is left, stop this node and run `netsy restore --from` its data directory (docs/disasters.md)";
+
         match self {
             Self::Emptied => lost("is missing"),
             Self::Corrupt => lost("is corrupt"),
@@ -162,13 +176,17 @@ impl Mismatch {
             Self::Moved { url, .. } => format!(
                 "the cluster has moved from {store} to {url}: change this node's settings to the new bucket, and restart it"
             ),
-            Self::Claimed { is_destination: true } => format!(
-                "the cluster is moving to {store}, and has not filled it yet. A voter with these settings does that once a \
-                 majority of the voters is connected"
+            Self::Claimed(ClaimState::Pending) => format!(
+                "{store} is claimed for a move, which begins once a voter with these settings reaches a Primary that the \
+                 voters can replace. If this node stays without one, start it with its earlier bucket. {without_majority}"
             ),
-            Self::Claimed { is_destination: false } => format!(
-                "{store} is claimed for a move that this node has not learned of: wait for the members, run `netsy cluster \
-                 move` again, or start this node with its earlier bucket"
+            Self::Claimed(ClaimState::Destination) => format!(
+                "the cluster is moving to {store}, and has not filled it yet. A voter with these settings does that once a \
+                 majority of the voters is connected. {without_majority}"
+            ),
+            Self::Claimed(ClaimState::Outdated) => format!(
+                "{store} is claimed for a move, but the cluster has made another since: run `netsy cluster move` again, or \
+                 start this node with the cluster's bucket"
             ),
         }
     }
@@ -209,10 +227,7 @@ impl BucketGuard {
 
         let destination = self.destination();
         match fetched {
-            Fetched::Claimed(claim, _) => {
-                let is_destination = destination.is_some_and(|destination| destination.claim == claim.claim);
-                Some(Mismatch::Claimed { is_destination })
-            }
+            Fetched::Claimed(claim, _) => Some(Mismatch::Claimed(self.state_of(claim))),
             Fetched::Intact(manifest, _) => {
                 let marked = manifest.moved_to();
                 let last_known = manifest.moves().max(Destination::moves(marked.as_ref()));
@@ -224,6 +239,14 @@ impl BucketGuard {
                 }
             }
             Fetched::Missing | Fetched::Corrupt { .. } => compared,
+        }
+    }
+
+    pub(crate) fn state_of(&self, claim: &Claim) -> ClaimState {
+        match self.destination() {
+            Some(destination) if destination.claim == claim.claim => ClaimState::Destination,
+            destination if claim.number > Destination::moves(destination.as_ref()) => ClaimState::Pending,
+            _ => ClaimState::Outdated,
         }
     }
 

@@ -160,11 +160,6 @@ impl Member {
     pub(crate) fn is_removed(&self) -> bool {
         self.decided.standing == Standing::Removed
     }
-
-    /// Whether the member has never started, and still may.
-    pub(crate) fn awaits_first_start(&self) -> bool {
-        self.announced.incarnation == UNSTARTED && !self.is_removed()
-    }
 }
 
 /// The first standing that applies to the corrected `registration`.

@@ -1,5 +1,6 @@
 //! This node's view of the cluster: the manifest, the members and the peer connections.
 
+pub(crate) mod announced_move;
 pub(crate) mod authority;
 pub(crate) mod broadcast;
 pub(crate) mod cache;
@@ -67,6 +68,7 @@ pub(crate) struct Registry {
     pub(crate) identity: Identity,
     pub(crate) store: ManifestStore,
     pub(crate) conversion: conversion::Conversion,
+    pub(crate) moves: announced_move::Announcements,
     /// What the next write of the elector lock records.
     pub(crate) complete_until: Mutex<Option<CompleteUntil>>,
     /// The version of the manifest from which this node may resume a stopped cluster without the bucket (R21).
@@ -112,6 +114,7 @@ impl Registry {
             identity: Identity::new(config),
             store,
             conversion: Default::default(),
+            moves: Default::default(),
             complete_until: Mutex::default(),
             resumes_from: Mutex::default(),
             changed: Notify::new(),

@@ -3,12 +3,15 @@
 /// A peer request. A node whose release lacks the request refuses it like any unknown method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerCall {
+    /// The body has the caller's announcements of moves, as JSON.
+    AnnounceMoves,
     /// The response is empty if the peer can use the etcd of a migration, and otherwise says why not.
     CheckEtcd,
     Clock,
     /// The response is empty if the peer can open a new connection to the caller, and otherwise says why not.
     DialBack,
     Digest,
+    /// A body that is not empty requests a rehearsal that includes the bucket.
     Health,
     LastChunk,
     Latency,
@@ -16,13 +19,17 @@ pub(crate) enum PeerCall {
     /// and otherwise says why not.
     LoadKey,
     PrimaryView,
+    /// To the Primary. The body is the destination whose claim the caller has reached, as JSON. The response is empty once
+    /// the move is complete, and otherwise says why not.
+    ReachedClaim,
     RefreshMembership,
     SnapshotPage,
     TokenKeys,
 }
 
 impl PeerCall {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
+        Self::AnnounceMoves,
         Self::CheckEtcd,
         Self::Clock,
         Self::DialBack,
@@ -32,6 +39,7 @@ impl PeerCall {
         Self::Latency,
         Self::LoadKey,
         Self::PrimaryView,
+        Self::ReachedClaim,
         Self::RefreshMembership,
         Self::SnapshotPage,
         Self::TokenKeys,
@@ -40,6 +48,7 @@ impl PeerCall {
     /// The method's name on the wire.
     pub(crate) const fn path(self) -> &'static str {
         match self {
+            Self::AnnounceMoves => "/netsy.peer.Move/Announce",
             Self::CheckEtcd => "/netsy.peer.Migration/CheckEtcd",
             Self::Clock => "/netsy.peer.Clock/Now",
             Self::DialBack => "/netsy.peer.Status/DialBack",
@@ -49,6 +58,7 @@ impl PeerCall {
             Self::Latency => "/netsy.peer.Status/Latency",
             Self::LoadKey => "/netsy.peer.Encryption/LoadKey",
             Self::PrimaryView => "/netsy.peer.Status/PrimaryView",
+            Self::ReachedClaim => "/netsy.peer.Move/ReachedClaim",
             Self::RefreshMembership => "/netsy.peer.Membership/Refresh",
             Self::SnapshotPage => "/netsy.peer.Snapshot/Read",
             Self::TokenKeys => "/netsy.peer.Auth/TokenKeys",

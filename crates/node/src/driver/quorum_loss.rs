@@ -26,7 +26,7 @@ pub(super) struct QuorumLoss {
     pub(super) responding: Vec<(NodeId, String)>,
     /// The peers whose ports accept connections, which then fail.
     rejections: BTreeMap<NodeId, Rejection>,
-    /// A file of this node with the condition `certificate_unusable`.
+    /// Why a certificate or key file of this node is unusable.
     unusable_certificate: Option<String>,
 }
 
@@ -76,9 +76,9 @@ impl Driver {
         self.notices.quorum.lock().record_dial(peer, error, Instant::now());
     }
 
-    /// Records a certificate or key file of this node that is unusable, which may be why voters are missing.
-    pub(crate) fn set_unusable_certificate(&self, file: Option<String>) {
-        self.notices.quorum.lock().unusable_certificate = file;
+    /// Records why a certificate or key file of this node is unusable, which may be why voters are missing.
+    pub(crate) fn set_unusable_certificate(&self, error: Option<String>) {
+        self.notices.quorum.lock().unusable_certificate = error;
     }
 
     /// The signs that voters which an operator wants to declare `lost` are running. The `silent` ones are not connected.
@@ -202,11 +202,11 @@ impl QuorumLoss {
     fn signs_of_running(&self, missing: &[NodeId], silent: &[NodeId]) -> Vec<String> {
         let mut causes = Vec::new();
 
-        if let Some(file) = &self.unusable_certificate
+        if let Some(error) = &self.unusable_certificate
             && !silent.is_empty()
         {
             causes.push(format!(
-                "This node cannot use {file} (certificate_unusable), so the missing voters may be running: replace that \
+                "This node cannot use its certificates ({error}), so the missing voters may be running: replace that \
                  file first"
             ));
         }
@@ -358,7 +358,7 @@ mod tests {
     fn an_unusable_certificate_is_reported_instead_of_the_advice_to_recover() {
         let loss = QuorumLoss { unusable_certificate: Some("peer.crt".to_owned()), ..QuorumLoss::default() };
         let remedy = remedy_for_n2(&loss);
-        assert!(remedy.contains("peer.crt (certificate_unusable)") && !advises_recovery(&remedy), "{remedy}");
+        assert!(remedy.contains("certificates (peer.crt)") && !advises_recovery(&remedy), "{remedy}");
         assert!(advises_recovery(&loss.remedy(&[n2()], &[])), "n2 runs with another database");
     }
 

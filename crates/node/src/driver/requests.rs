@@ -4,7 +4,8 @@ use crate::driver::Driver;
 use crate::error::{RequestError, StopError, Stopping};
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
-use netsy_api::ids::{LogIndex, NodeId, Nonce, Revision, Term};
+use netsy_api::destination::Destination;
+use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
 use netsy_protocol::message::PeerMessage;
@@ -23,7 +24,7 @@ pub(crate) enum OperatorRequest {
     MovePrimary(Option<NodeId>),
     SetCluster { quorum: Option<i32>, copies_min: Option<usize> },
     SetElections(Elections),
-    MoveBucket { claim: Nonce, url: String },
+    MoveBucket(Destination),
     RemoveNode(NodeId),
     Recover { lost: Vec<NodeId> },
 }
@@ -175,7 +176,7 @@ impl Driver {
             OperatorRequest::MovePrimary(to) => self.handle(Event::MovePrimary(to)),
             OperatorRequest::SetCluster { quorum, copies_min } => self.handle(Event::SetCluster { quorum, copies_min }),
             OperatorRequest::SetElections(elections) => self.handle(Event::SetElections(elections)),
-            OperatorRequest::MoveBucket { claim, url } => self.handle(Event::MoveBucket { claim, url }),
+            OperatorRequest::MoveBucket(destination) => self.handle(Event::MoveBucket(destination)),
             OperatorRequest::RemoveNode(node_id) => self.handle(Event::RemoveNode(node_id)),
             OperatorRequest::Recover { lost } => self.handle(Event::Recover { lost }),
         }
@@ -197,6 +198,10 @@ impl Driver {
 
     /// Starts a graceful stop. Resolves when the cluster no longer needs this node, or with what was left undone.
     pub(crate) fn leave(&self) -> impl Future<Output = Result<(), StopError>> {
+        // Without a vote, the next process could not make the cluster move, and could not regain its vote either.
+        if self.context.registry.pending_move().is_some() {
+            self.handle(Event::KeepVote);
+        }
         self.handle(Event::StopWithBucketCheck);
         let mut left = self.notices.left.subscribe();
         async move {

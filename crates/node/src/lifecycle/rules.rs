@@ -116,3 +116,9 @@ fn is_listed(voter: &VoterId, registrations: &[Registration]) -> bool {
 pub(crate) fn counts_as_removed(is_reported_as_removed: bool) -> bool {
     is_reported_as_removed && !is_mutant("StartsAsRemovedMember")
 }
+
+/// R31: whether a peer whose bucket is from after `peer_moves` has an earlier bucket than this node. Only the Primary can
+/// have written that peer's registration here, from what it knew, so the registration does not refute the peer's process.
+pub(super) fn has_earlier_bucket(peer_moves: Option<u64>, own_moves: u64) -> bool {
+    peer_moves.is_some_and(|moves| moves < own_moves) && !is_mutant("OldRegistrationRefuses")
+}

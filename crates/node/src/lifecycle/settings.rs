@@ -1,6 +1,7 @@
 //! Everything that a node starts with.
 
 use crate::config::NodeConfig;
+use crate::lifecycle::rehearsal::StartSettings;
 use crate::membership::MemberFlags;
 use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::durability::StatedDurability;
@@ -8,9 +9,8 @@ use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::encryption::KeySettings;
 use netsy_mvcc::PrefixQuota;
 use netsy_net::Url;
-use netsy_net::tls::{CertificateFiles, PeerTls};
+use netsy_net::tls::PeerTls;
 use netsy_protocol::delegation::Elections;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Longer than the longest pause between a peer's attempts to connect.
@@ -18,35 +18,6 @@ const CLAIM_WAIT: Duration = Duration::from_millis(1_200);
 
 /// The default of [`NodeSettings::bucket_wait`].
 const BUCKET_WAIT: Duration = Duration::from_secs(5);
-
-/// Reads and validates a node's settings as its next start would. Blocks.
-pub type SettingsReader = Arc<dyn Fn() -> Result<NextStart, SettingsError> + Send + Sync>;
-
-/// The error of whoever reads the settings.
-pub type SettingsError = Box<dyn std::error::Error + Send + Sync>;
-
-/// What only the running node can judge about the settings of its next start.
-#[derive(Default)]
-pub struct NextStart {
-    /// `None` if the start would adopt the name that its data directory has.
-    pub cluster_id: Option<String>,
-    pub keys: KeySettings,
-    /// The bucket's URL, if it is not the one that the node has opened.
-    pub changed_bucket: Option<String>,
-    /// In etcd mode, the flags, if they have another name or other peer URLs than the running member started with.
-    pub changed_member: Option<MemberFlags>,
-    /// The certificates, if the settings name other files than those in use.
-    pub changed_certificates: Option<Vec<Arc<dyn CertificateFiles>>>,
-}
-
-/// The files that a start reads outside the data directory.
-#[derive(Clone)]
-pub struct StartFiles {
-    /// `None` if the settings come from no file that can be read again.
-    pub read_settings: Option<SettingsReader>,
-    /// The certificates for clients and for peers.
-    pub certificates: Vec<Arc<dyn CertificateFiles>>,
-}
 
 /// A node's settings. New ones go here, because a field in [`NodeConfig`] would break the programs that build it.
 #[derive(Clone)]
@@ -95,8 +66,8 @@ pub struct NodeSettings {
     pub revisions_kept: Option<i64>,
     /// `slow_request_threshold`; with zero, no request is logged.
     pub slow_request_threshold: Duration,
-    /// With these, the node checks periodically that it could come back after a restart.
-    pub start_files: Option<StartFiles>,
+    /// With these, the node rehearses its restart.
+    pub rehearsal: Option<StartSettings>,
 }
 
 impl NodeSettings {
@@ -128,7 +99,7 @@ impl NodeSettings {
             learners_max: None,
             revisions_kept: None,
             slow_request_threshold: Self::SLOW_REQUEST_THRESHOLD,
-            start_files: None,
+            rehearsal: None,
         }
     }
 

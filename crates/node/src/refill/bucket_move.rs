@@ -1,16 +1,25 @@
-//! An operator's move of the cluster to another bucket (R31).
+//! How a move to another bucket is announced, and how the Primary makes it once a voter has reached the claim (R31).
 
 use crate::api::Node;
+use crate::cluster::announced_move::Announcement;
 use crate::cluster::authority::Authority;
-use crate::cluster::guard::Mismatch;
-use crate::cluster::wait_until;
+use crate::cluster::peer_call::PeerCall;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
+use bytes::Bytes;
+use futures::future::join_all;
+use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterIdentity, NodeId, Nonce};
+use netsy_peer::ForwardReply;
+use netsy_protocol::quorum::Voter;
 use std::time::Duration;
 
-/// How long the Primary waits for its last upload to the old bucket, and then for its mark there. That store may be dead.
+/// How long the Primary waits for its last upload to the old bucket. That store may be dead.
 const OLD_BUCKET_WAIT: Duration = Duration::from_secs(2);
+/// A peer that misses an announcement gets it when it connects again.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a voter waits for the move that it has requested, before it asks again.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 const ALTERNATIVE: &str = "or stop the cluster and copy the bucket (\"Move a cluster\" in docs/backup.md)";
 
@@ -26,8 +35,8 @@ pub struct MoveView {
     pub voters: Vec<NodeId>,
     /// How many voters can be down while the others elect and commit.
     pub spare_voters: usize,
-    /// This node's bucket records that the cluster has left it.
-    pub is_old_bucket_marked: bool,
+    /// The number for a new claim.
+    pub next_number: u64,
 }
 
 impl Node {
@@ -46,28 +55,93 @@ impl Node {
         Err(ChangeError::Declined(format!("{why} {ALTERNATIVE}")))
     }
 
-    /// On the Primary, moves the cluster to the bucket that holds `claim`. Returns once no node can elect through the old
-    /// bucket any more. After an error, the move may still take effect.
-    pub async fn move_bucket(&self, claim: Nonce, url: String) -> Result<(), ChangeError> {
+    /// Tells the members that an operator has claimed `destination`. The cluster keeps its bucket until a voter has reached
+    /// that claim by its own settings.
+    pub async fn announce_move(&self, destination: Destination) -> Result<(), ChangeError> {
+        self.check_move()?;
+        self.announce(destination, false).await;
+        Ok(())
+    }
+
+    async fn announce(&self, destination: Destination, is_complete: bool) {
+        self.0.registry.moves.make(destination, is_complete);
+        let connected = self.0.peers.connected();
+        join_all(connected.iter().map(|peer| self.send_announcements(&peer.node_id))).await;
+    }
+
+    pub(crate) async fn send_announcements(&self, peer: &NodeId) {
+        let announcements = self.0.registry.moves.all();
+        if !announcements.is_empty() {
+            let body = serde_json::to_vec(&announcements).unwrap_or_default().into();
+            self.0.peers.call(peer, PeerCall::AnnounceMoves, body, ANNOUNCE_TIMEOUT).await;
+        }
+    }
+
+    pub(crate) fn serve_announcements(&self, body: &[u8]) -> ForwardReply {
+        let registry = &self.0.registry;
+        for announcement in serde_json::from_slice::<Vec<Announcement>>(body).unwrap_or_default() {
+            registry.moves.merge(announcement);
+        }
+        ForwardReply::Answer(Bytes::new())
+    }
+
+    /// Asks the Primary to move the cluster to the claim that this node has found in its own bucket.
+    pub(super) async fn request_move(&self, destination: Destination) -> Result<(), ChangeError> {
+        let node = &self.0;
+        // The members may have forgotten the announcement, which makes them keep their votes.
+        if node.registry.pending_move().is_none() {
+            self.announce(destination.clone(), false).await;
+        }
+
+        let declined = |why: &str| ChangeError::Declined(why.to_owned());
+        let primary = node.driver.role().leader().ok_or_else(|| declined("the cluster has no Primary"))?;
+        if primary == node.registry.me.node_id {
+            let moved = tokio::time::timeout(MOVE_TIMEOUT, self.move_for(node.registry.me.voter(), destination)).await;
+            return moved.map_err(|_| declined("too few voters have stored the move"))?;
+        }
+
+        let body = serde_json::to_vec(&destination).unwrap_or_default().into();
+        match node.peers.call(&primary, PeerCall::ReachedClaim, body, MOVE_TIMEOUT).await {
+            Some(problem) if problem.is_empty() => Ok(()),
+            Some(problem) => Err(declined(&String::from_utf8_lossy(&problem))),
+            None => Err(declined("the Primary has not confirmed the move")),
+        }
+    }
+
+    pub(crate) async fn serve_reached_claim(&self, from: Voter, body: &[u8]) -> ForwardReply {
+        let outcome = match serde_json::from_slice(body) {
+            Ok(destination) => self.move_for(from, destination).await.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        ForwardReply::Answer(outcome.err().unwrap_or_default().into())
+    }
+
+    /// On the Primary, moves the cluster to the claim that `member` has reached. Returns once no node can elect through the
+    /// old bucket any more. After an error, the move may still take effect.
+    async fn move_for(&self, member: Voter, destination: Destination) -> Result<(), ChangeError> {
         self.check_move()?;
         let driver = &self.0.driver;
+        // Only a voter can take over and fill the bucket. Until one can, the uploads continue.
+        if !driver.is_delegated_voter(&member) {
+            let why = format!("{} has no vote that counts without the bucket: restart a voter next", member.node_id);
+            return Err(ChangeError::Declined(why));
+        }
+
         let uses_bucket = self.0.registry.store.guard.mismatch().is_none();
         if uses_bucket {
             // Whatever is not uploaded by then reaches the new bucket.
             let _ = tokio::time::timeout(OLD_BUCKET_WAIT, driver.wait_uploaded(driver.committed())).await;
         }
 
+        let claim = destination.claim;
         let outcome = || match driver.completed_move() {
-            Some(destination) if destination.claim == claim => Some(Ok(())),
+            Some(completed) if completed.claim == claim => Some(Ok(completed)),
             _ if self.is_primary() => None,
             _ => Some(Err(ChangeError::Deposed)),
         };
-        let request = OperatorRequest::MoveBucket { claim, url: url.clone() };
-        driver.operate(request, outcome).await??;
-        tracing::info!(event = "bucket_move_complete", to = url, "the cluster has left its bucket");
-
-        self.0.registry.store.guard.suspected.notify_one();
-        wait_until(OLD_BUCKET_WAIT, || self.is_old_bucket_marked()).await;
+        let completed = driver.operate(OperatorRequest::MoveBucket(destination), outcome).await??;
+        tracing::info!(event = "bucket_move_complete", to = completed.url, "the cluster has left its bucket");
+        self.announce(completed, true).await;
         Ok(())
     }
 
@@ -77,19 +151,16 @@ impl Node {
         let voters = manifest.iter().flat_map(|manifest| &manifest.voters);
         let voters: Vec<_> = voters.map(|voter| voter.node_id.clone()).collect();
         let needed = manifest.map(|manifest| manifest.rule()).and_then(|rule| Some(rule.commit?.max(rule.election)));
+        let latest = registry.store.guard.destination();
 
         MoveView {
             cluster_id: self.0.config.cluster_id.clone(),
             cluster_uid: registry.store.cluster_uid(),
             store: registry.store.location(),
-            claim: registry.store.guard.destination().map(|destination| destination.claim),
+            claim: latest.as_ref().map(|destination| destination.claim),
             spare_voters: needed.map_or(0, |needed| voters.len().saturating_sub(needed)),
             voters,
-            is_old_bucket_marked: self.is_old_bucket_marked(),
+            next_number: Destination::moves(latest.as_ref()) + 1,
         }
-    }
-
-    fn is_old_bucket_marked(&self) -> bool {
-        matches!(self.0.registry.store.guard.mismatch(), Some(Mismatch::Moved { is_marked: true, .. }))
     }
 }

@@ -10,24 +10,27 @@ mod rules;
 use crate::api::Node;
 use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::fetched::Fetched;
-use crate::cluster::guard::{Mismatch, position};
+use crate::cluster::guard::{ClaimState, Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::member_list::MemberList;
-use crate::cluster::members::Member;
 use crate::cluster::registrations::{self, Claim};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
 use crate::object_log::gap::Remains;
 use netsy_api::destination::Destination;
+use netsy_api::ids::Nonce;
+use netsy_bucket::control::claim::Claim as BucketClaim;
 use netsy_bucket::control::elections;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::log::ObjectLog;
+use netsy_objects::probe::AccessCheck;
 use netsy_objects::{Buckets, layout};
 use netsy_protocol::manifest::Manifest;
 use netsy_runtime::hold;
+use parking_lot::Mutex;
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -37,11 +40,19 @@ const VERSION_GAP: u64 = 1_000;
 pub(crate) struct Refiller {
     pub(crate) node: Node,
     /// Unlike the node's own handles, these bypass the gate that blocks requests during a mismatch.
-    pub(crate) buckets: Buckets,
+    buckets: Buckets,
+    access: AccessCheck,
+    /// The claim in whose bucket this node has been seen to have every permission.
+    reached_claim: Mutex<Option<Nonce>>,
 }
 
 impl Refiller {
-    /// Compares and repairs the bucket whenever a loss is suspected, and repeatedly for as long as a mismatch lasts.
+    pub(crate) fn new(node: Node, buckets: Buckets) -> Self {
+        Self { node, buckets, access: AccessCheck::default(), reached_claim: Mutex::default() }
+    }
+
+    /// Compares and repairs the bucket whenever a loss is suspected, and repeatedly for as long as a mismatch or an error
+    /// lasts.
     pub(crate) async fn run(self) {
         let guard = &self.node.0.registry.store.guard;
         let mut reported = None;
@@ -53,21 +64,12 @@ impl Refiller {
             };
             hold::round("refill", loss_suspected).await;
 
-            if let Err(error) = self.attempt(&mut reported).await {
-                self.retry(&error);
+            let outcome = self.attempt(&mut reported).await;
+            self.node.0.refill_error.record(&outcome);
+            if outcome.is_err() {
+                guard.suspected.notify_one();
             }
             tokio::time::sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    /// Logs a failed attempt. The Primary also schedules another attempt if an added member has not started yet: that
-    /// member waits for the bucket's copy of its record, and the Primary's next listing may be minutes away.
-    fn retry(&self, error: &dyn std::fmt::Display) {
-        tracing::debug!(%error, "could not compare or repair the bucket");
-
-        let registry = &self.node.0.registry;
-        if self.node.is_primary() && registry.members().known().any(Member::awaits_first_start) {
-            registry.store.guard.suspected.notify_one();
         }
     }
 
@@ -103,6 +105,7 @@ impl Refiller {
             mismatch = Some(Mismatch::left_for(&destination));
         }
 
+        let mut repaired = Ok(());
         let previous_mismatch = std::mem::replace(reported, mismatch.clone());
         if let Some(mismatch) = &mismatch {
             self.stop_using_bucket(mismatch, previous_mismatch.as_ref());
@@ -122,7 +125,7 @@ impl Refiller {
             if expected.is_some() || can_repair_from_list {
                 store.observe(&manifest);
                 // This precedes unblocking the bucket, or an outdated registration would seem to displace this node.
-                self.repair_registrations(&bucket, &list, previous_mismatch.is_some()).await;
+                repaired = self.repair_registrations(&bucket, &list, previous_mismatch.is_some()).await;
             }
         }
 
@@ -134,10 +137,10 @@ impl Refiller {
         if mismatch_has_ended {
             store.guard.damaged.notify_one();
         }
-        Ok(())
+        Ok(repaired?)
     }
 
-    /// Does what the Primary can about `mismatch`. Returns whether the bucket is usable again.
+    /// Does what this node can about `mismatch`. Returns whether the bucket is usable again.
     async fn resolve(
         &self,
         mismatch: &Mismatch,
@@ -146,10 +149,15 @@ impl Refiller {
     ) -> Result<bool, TaskError> {
         let node = &*self.node.0;
         match mismatch {
-            Mismatch::Claimed { .. } => match moves::destination_to_fill(node, fetched) {
-                Some(destination) => self.refill(bucket, fetched, Some(&destination)).await,
-                None => Ok(false),
-            },
+            Mismatch::Claimed(state) => {
+                if let (ClaimState::Pending, Fetched::Claimed(claim, _)) = (state, fetched) {
+                    self.request_move(claim).await?;
+                }
+                match moves::destination_to_fill(node, fetched) {
+                    Some(destination) => self.refill(bucket, fetched, Some(&destination)).await,
+                    None => Ok(false),
+                }
+            }
             Mismatch::Moved { is_marked: false, .. } => {
                 moves::mark_old_bucket(node, bucket, fetched).await?;
                 Ok(false)
@@ -157,6 +165,21 @@ impl Refiller {
             _ if mismatch.is_loss() && self.has_registered_here() => self.refill(bucket, fetched, None).await,
             _ => Ok(false),
         }
+    }
+
+    /// R31: the cluster leaves its bucket only for a claim of its own, in a bucket that this node can use.
+    async fn request_move(&self, claim: &BucketClaim) -> Result<(), TaskError> {
+        let store = &self.node.0.registry.store;
+        if Some(claim.cluster_uid) != store.cluster_uid() {
+            return Ok(());
+        }
+
+        if *self.reached_claim.lock() != Some(claim.claim) {
+            self.access.run(&*self.buckets.control).await?;
+            *self.reached_claim.lock() = Some(claim.claim);
+        }
+        let requested = self.node.request_move(claim.destination(store.location())).await;
+        requested.map_err(TaskError::Move)
     }
 
     /// R28: only the location in which a node last registered is refilled.
@@ -189,7 +212,12 @@ impl Refiller {
 
     /// R27: each node writes its own registration again if the bucket has lost it. The Primary does so for all nodes,
     /// except in the attempt that directly follows a mismatch.
-    async fn repair_registrations(&self, bucket: &ManifestStore, list: &MemberList, follows_mismatch: bool) {
+    async fn repair_registrations(
+        &self,
+        bucket: &ManifestStore,
+        list: &MemberList,
+        follows_mismatch: bool,
+    ) -> Result<(), StartError> {
         let registry = &self.node.0.registry;
         let repairs_all = self.node.is_primary() && !follows_mismatch;
         let claim_for = |registration: &Registration| {
@@ -207,9 +235,7 @@ impl Refiller {
             }
         };
 
-        if let Err(error) = registrations::repair(registry, bucket, claim_for).await {
-            self.retry(&error);
-        }
+        registrations::repair(registry, bucket, claim_for).await
     }
 
     /// Writes the identity, the data key, the registrations and then the manifest to a bucket that has lost them. Only
@@ -289,6 +315,7 @@ impl Refiller {
         }
 
         if moved_here.is_some() {
+            node.bucket_checker.expect_empty_log();
             tracing::info!(event = "new_bucket_begun", "wrote the manifest to the new bucket; a snapshot follows");
             return Ok(true);
         }

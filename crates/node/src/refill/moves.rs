@@ -38,14 +38,21 @@ pub(super) fn destination_to_fill(node: &Components, claimed: &Fetched<ClusterMa
     node.driver.completed_move().filter(|destination| destination.claim == claim)
 }
 
-/// On the Primary of a complete move, records the destination in the old `bucket`, whose manifest was `fetched`. The
-/// mark is for processes that have no record: new nodes, and backup jobs.
+/// The latest move that is known to be complete. The Primary may have other settings than this node, or have left the old
+/// bucket, so any node may have to mark it.
+fn completed_move(node: &Components) -> Option<Destination> {
+    let known = [node.driver.completed_move(), node.registry.moves.complete()];
+    known.into_iter().flatten().max_by_key(|destination| destination.number)
+}
+
+/// After a complete move, records the destination in the old `bucket`, whose manifest was `fetched`. The mark is for
+/// processes that have no record: new nodes, and backup jobs.
 pub(super) async fn mark_old_bucket(
     node: &Components,
     bucket: &ManifestStore,
     fetched: &Fetched<ClusterManifest>,
 ) -> Result<(), StartError> {
-    let Some(destination) = node.driver.completed_move() else { return Ok(()) };
+    let Some(destination) = completed_move(node) else { return Ok(()) };
     let Some(stored) = fetched.intact() else { return Ok(()) };
 
     // A deposed Primary may hold its successor's move, while its own led to this very bucket.
@@ -60,6 +67,24 @@ pub(super) async fn mark_old_bucket(
         tracing::info!(event = "old_bucket_marked", "the old bucket now records where the cluster has moved");
         let mismatch = Mismatch::Moved { url: destination.url, is_marked: true };
         node.registry.store.guard.set_mismatch(Some(mismatch), &bucket.describe());
+    }
+    Ok(())
+}
+
+/// Records a pending move in the manifest when the last node stops. Once that node has restarted with the new settings, no
+/// member may be left to mark this bucket.
+pub(crate) async fn mark_stop(node: &Components) -> Result<(), StartError> {
+    let store = &node.registry.store;
+    let Some(destination) = node.registry.pending_move() else { return Ok(()) };
+    if node.peers.any_connected() {
+        return Ok(());
+    }
+
+    let Some((stored, version)) = store.read_versioned().await? else { return Ok(()) };
+    if stored.primary.session == node.registry.me.session {
+        let mut marked = ClusterManifest { config_version: stored.config_version + 1, nonce: nonce()?, ..stored };
+        marked.set_stopped_to_move(&destination);
+        store.swap(Some(&version), &marked).await?;
     }
     Ok(())
 }

@@ -20,7 +20,6 @@ impl Node {
         let node = &*self.0;
         node.conditions.refresh(|| {
             let mut found = of_bucket(node);
-            found.extend(of_credentials(node));
             found.extend(of_database(self));
             found.extend(of_upkeep(node));
             found.extend(of_limits(node));
@@ -41,13 +40,13 @@ impl Node {
 fn of_bucket(node: &Components) -> Found {
     let mut found = node.bucket_checker.problems();
     if let Some(fault) = node.health.fault() {
-        // A new process could not register, and its peers, which can read the bucket, would refuse it for that.
-        let mut occurrence = Occurrence::new("bucket", fault);
-        if node.metrics.store.outage.responses.serves_only_reads() {
-            occurrence.blocks_restart_of.extend(node.peers.connected().into_iter().map(|peer| peer.node_id.clone()));
-            occurrence.blocks_restart_of.push(node.registry.me.node_id.clone());
-        }
-        found.push((Kind::BucketUnavailable, occurrence));
+        found.push((Kind::BucketUnavailable, Occurrence::new("bucket", fault)));
+    }
+
+    // The other nodes would only repeat it.
+    if let Some(destination) = node.registry.pending_move().filter(|_| node.driver.role().is_primary()) {
+        let message = format!("the cluster moves to {} once a voter starts with that bucket", destination.url);
+        found.push((Kind::BucketMovePending, Occurrence::new("bucket", message)));
     }
 
     if !node.registry.is_registered() {
@@ -68,19 +67,8 @@ fn of_bucket(node: &Components) -> Found {
         let message = format!("{defect}, so a failover can lose writes, and no node can start without its disk");
         found.push((Kind::StoreUnsafe, Occurrence::new("bucket", message)));
     }
-    found
-}
 
-fn of_credentials(node: &Components) -> Found {
-    let store = &node.metrics.store;
-    let mut found = Vec::new();
-    if store.has_unusable_credentials_file() {
-        let message = "a restart could lose the bucket, because a credentials file is gone or no longer works";
-        let blocks_restart_of = vec![node.config.node_id.clone()];
-        found.push((Kind::CredentialsUnusable, Occurrence { blocks_restart_of, ..Occurrence::new("bucket", message) }));
-    }
-
-    if store.is_credentials_renewal_failing() {
+    if node.metrics.store.is_credentials_renewal_failing() {
         let message = "the node cannot refresh its credentials for the bucket";
         found.push((Kind::CredentialsRenewalFailing, Occurrence::new("bucket", message)));
     }
@@ -110,6 +98,10 @@ fn of_upkeep(node: &Components) -> Found {
     if let Some(error) = node.bucket_checker.snapshotter.errors.first() {
         let message = format!("background work on the bucket has failed: {error}");
         found.push((Kind::BucketUpkeepFailing, Occurrence::new("bucket", message)));
+    }
+    if let Some(error) = node.refill_error.get() {
+        let message = format!("this node cannot compare, refill or move the bucket: {error}");
+        found.push((Kind::BucketUpkeepFailing, Occurrence::new("refill", message)));
     }
     found
 }
@@ -277,10 +269,10 @@ mod tests {
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let state = Arc::new(LastError::new());
         let probed = state.clone();
-        node.probe_condition(Probed::CertificateHost, move || probed.get());
+        node.probe_condition(Probed::LocalStore, move || probed.get());
         let condition = || {
             node.refresh_conditions();
-            node.0.conditions.all().into_iter().find(|condition| condition.name == "certificate_lacks_host")
+            node.0.conditions.all().into_iter().find(|condition| condition.name == "bucket_not_configured")
         };
 
         state.set("another host");

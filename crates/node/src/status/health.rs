@@ -6,6 +6,7 @@ use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
 use crate::latency::Slowness;
 use crate::telemetry::conditions::Condition;
+use crate::telemetry::rehearsals::{Depth, Step};
 use bytes::Bytes;
 use futures::future::join_all;
 use netsy_api::ids::NodeId;
@@ -43,7 +44,7 @@ pub struct NodeHealth {
     /// Its conditions. Each that is a problem is also in `problems`.
     #[prost(message, repeated, tag = "7")]
     pub conditions: Vec<Condition>,
-    /// The time since the start of its last complete restart check. `None` if it has made no such check.
+    /// The time since the start of its last complete rehearsal of the requested depth. `None` if it has made none.
     #[prost(uint64, optional, tag = "8")]
     pub restart_check_age_ms: Option<u64>,
     /// The voters of its manifest with which it has no connection.
@@ -54,16 +55,20 @@ pub struct NodeHealth {
 type Reports = BTreeMap<NodeId, NodeHealth>;
 
 #[derive(Default)]
-pub(crate) struct Cache(tokio::sync::Mutex<Option<(Instant, Reports)>>);
+pub(crate) struct Cache {
+    without_bucket: tokio::sync::Mutex<Option<(Instant, Reports)>>,
+    with_bucket: tokio::sync::Mutex<Option<(Instant, Reports)>>,
+}
 
 impl Node {
-    /// The reports of this node and of every connected one.
-    pub async fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealth> {
-        let mut cache = self.0.status_cache.health.0.lock().await;
+    /// The reports of this node and of every connected one. Each node then begins a rehearsal of this `depth`.
+    pub async fn health_of_nodes(&self, depth: Depth) -> BTreeMap<NodeId, NodeHealth> {
+        let Cache { without_bucket, with_bucket } = &self.0.status_cache.health;
+        let mut cache = if depth == Depth::Bucket { with_bucket } else { without_bucket }.lock().await;
         if cache.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TIME) {
             let remotes = self.0.peers.connected();
             let requested = Instant::now();
-            let reports = join_all(remotes.iter().map(|remote| self.request_health(&remote.node_id))).await;
+            let reports = join_all(remotes.iter().map(|remote| self.request_health(&remote.node_id, depth))).await;
 
             // A report may have waited for the slowest one.
             let mut reports: Reports = reports.into_iter().flatten().collect();
@@ -76,7 +81,7 @@ impl Node {
 
         let (received, mut reports) = cache.clone().unwrap_or_else(|| (Instant::now(), Reports::new()));
         add_to_ages(&mut reports, received.elapsed());
-        reports.insert(self.0.config.node_id.clone(), self.own_health());
+        reports.insert(self.0.config.node_id.clone(), self.own_health(depth));
         reports
     }
 
@@ -95,9 +100,10 @@ impl Node {
         ]
     }
 
-    async fn request_health(&self, of: &NodeId) -> Option<(NodeId, NodeHealth)> {
+    async fn request_health(&self, of: &NodeId, depth: Depth) -> Option<(NodeId, NodeHealth)> {
+        let body = if depth == Depth::Bucket { Bytes::from_static(b"bucket") } else { Bytes::new() };
         // A refusal is prompt, so only silence outlasts the shorter timeout.
-        let call = self.0.peers.call(of, PeerCall::Health, Bytes::new(), 2 * REQUEST_TIMEOUT);
+        let call = self.0.peers.call(of, PeerCall::Health, body, 2 * REQUEST_TIMEOUT);
         let health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
             Ok(response) => NodeHealth::decode(response?).ok()?,
             Err(_) => {
@@ -107,20 +113,22 @@ impl Node {
         Some((of.clone(), health))
     }
 
-    fn own_health(&self) -> NodeHealth {
+    fn own_health(&self, depth: Depth) -> NodeHealth {
         let node = &*self.0;
 
         // The age is read first, so that the conditions are at least as recent.
-        let restart_check_age_ms = node.conditions.restart_check.age_ms();
+        let restart_check_age_ms = node.conditions.rehearsals.age_ms(depth);
         self.refresh_conditions();
 
         let disk_fault = full_disk(node).or(node.state.stall.hung_disk());
+        // Such a node's copy of a write may end with its process.
+        let lost_directory = node.conditions.rehearsal_failure(Step::DataDirectory);
         NodeHealth {
-            unfit: damage(self).or(self.status().unready).or(disk_fault),
+            unfit: damage(self).or(self.status().unready).or(disk_fault).or(lost_directory),
             problems: node.conditions.problems(),
             refusing_quotas: node.log_thread.overdraft.refusing(),
             slow: node.latency.slowness().map(|slowness| slowness.to_string()),
-            bucket_fault: node.health.fault(),
+            bucket_fault: node.health.fault().or_else(|| node.conditions.rehearsal_failure(Step::Bucket)),
             voters: Voters::of_primary(self),
             conditions: node.conditions.all(),
             restart_check_age_ms,
@@ -152,8 +160,9 @@ fn add_to_ages(reports: &mut Reports, time: Duration) {
 }
 
 /// Responds to another node's request.
-pub(crate) fn serve(node: &Node) -> ForwardReply {
-    ForwardReply::Answer(node.own_health().encode_to_vec().into())
+pub(crate) fn serve(node: &Node, body: &[u8]) -> ForwardReply {
+    let depth = if body.is_empty() { Depth::Machine } else { Depth::Bucket };
+    ForwardReply::Answer(node.own_health(depth).encode_to_vec().into())
 }
 
 #[cfg(test)]

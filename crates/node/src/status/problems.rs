@@ -10,14 +10,7 @@ use std::collections::BTreeMap;
 impl StatusView {
     /// One sentence for each problem in the nodes' `reports`. A problem that this node sees too appears once.
     pub fn problems(&self, verdict: &Restorability, reports: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
-        let mut lines = Vec::new();
-        let own = reports.get(&self.cluster.seen_by).into_iter().flat_map(NodeHealth::lines);
-        for line in self.of_cluster(verdict, reports).into_iter().chain(own) {
-            if !lines.contains(&line) {
-                lines.push(line);
-            }
-        }
-
+        let mut lines = reports.get(&self.cluster.seen_by).map(NodeHealth::lines).unwrap_or_default();
         let mut reported = Vec::new();
         for node in &self.cluster.nodes {
             // The cached report of a node that has gone since is outdated.
@@ -26,12 +19,16 @@ impl StatusView {
                 continue;
             }
 
-            let new_lines = report.lines().into_iter().filter(|line| !lines.contains(line));
+            let new_lines = report.lines().into_iter().filter(|line| !has_line(&lines, line));
             reported.extend(new_lines.map(|line| format!("node {} reports: {line}", node.node_id)));
         }
-
         lines.extend(reported);
-        lines
+
+        // These lack a remedy, so they only stand in for a report that is missing.
+        let mut of_cluster = self.of_cluster(verdict, reports);
+        of_cluster.retain(|line| !has_line(&lines, line));
+        of_cluster.extend(lines);
+        of_cluster
     }
 
     /// The problems that concern every node. Releases without conditions report them only in these fields.
@@ -47,12 +44,17 @@ impl StatusView {
     }
 }
 
+/// Whether one of the `lines` has this `message`, with or without its node and its remedy.
+fn has_line(lines: &[String], message: &str) -> bool {
+    lines.iter().any(|line| line.contains(message))
+}
+
 impl NodeHealth {
     /// The node's problems, each once. A release without conditions lists neither of the two fields among them.
     fn lines(&self) -> Vec<String> {
         let mut lines = self.problems.clone();
         for line in self.unfit.iter().chain(&self.bucket_fault) {
-            if !lines.contains(line) {
+            if !has_line(&lines, line) {
                 lines.push(line.clone());
             }
         }

@@ -39,37 +39,35 @@ pub(crate) enum Kind {
     VoterDatabaseLost,
     VoterDisconnected,
 
+    BucketMovePending,
     BucketNotConfigured,
     BucketUpkeepFailing,
-    CertificateLacksHost,
     CheckpointBlocked,
     CredentialsRenewalFailing,
-    CredentialsUnusable,
     DiskUpkeepFailing,
     EtcdNotFollowed,
     PeerLimitReached,
     TraceExportFailing,
 
     CertificateExpiring,
-    CertificateUnusable,
+    ClientUrlUnusable,
     ClocksDiffer,
-    DiskUnmeasured,
     MemberAbsent,
     PeerEntryDead,
     PeerListDead,
     PeerNotDialable,
     PeerNotReconnectable,
-    SettingsUnusable,
+    RehearsalFailed,
 }
 
 /// Where the conditions of a kind come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Derived from a component's state that has an alert of its own. A node's list of problems has only the message.
+    /// Derived from a component's state that has an alert of its own.
     Derived,
-    /// Derived from a state that no other alert reports. The list has the message, the remedy and the name.
+    /// Derived from a state that no other alert reports.
     Standalone,
-    /// Set by the task that checks for it. The list has the message, the remedy and the name.
+    /// Set by the task that checks for it.
     Check,
 }
 
@@ -83,7 +81,7 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 46] = [
+    pub(crate) const ALL: [Self; 44] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
         Self::BucketMoved,
@@ -110,26 +108,24 @@ impl Kind {
         Self::QuotaRefusing,
         Self::VoterDatabaseLost,
         Self::VoterDisconnected,
+        Self::BucketMovePending,
         Self::BucketNotConfigured,
         Self::BucketUpkeepFailing,
-        Self::CertificateLacksHost,
         Self::CheckpointBlocked,
         Self::CredentialsRenewalFailing,
-        Self::CredentialsUnusable,
         Self::DiskUpkeepFailing,
         Self::EtcdNotFollowed,
         Self::PeerLimitReached,
         Self::TraceExportFailing,
         Self::CertificateExpiring,
-        Self::CertificateUnusable,
+        Self::ClientUrlUnusable,
         Self::ClocksDiffer,
-        Self::DiskUnmeasured,
         Self::MemberAbsent,
         Self::PeerEntryDead,
         Self::PeerListDead,
         Self::PeerNotDialable,
         Self::PeerNotReconnectable,
-        Self::SettingsUnusable,
+        Self::RehearsalFailed,
     ];
 
     /// How long an occurrence must last to become a condition. A healthy cluster passes through some of these states.
@@ -321,6 +317,12 @@ impl Kind {
                 remedy: "start the voter, or repair the network between the two nodes",
             },
 
+            Self::BucketMovePending => Definition {
+                name: "bucket_move_pending",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "restart the nodes with the new bucket's settings, one at a time",
+            },
             Self::BucketNotConfigured => Definition {
                 name: "bucket_not_configured",
                 severity: WARNING,
@@ -333,12 +335,6 @@ impl Kind {
                 origin: Origin::Standalone,
                 remedy: "check the bucket's permissions and the object that the error names",
             },
-            Self::CertificateLacksHost => Definition {
-                name: "certificate_lacks_host",
-                severity: WARNING,
-                origin: Origin::Standalone,
-                remedy: "add the name to the certificate, or correct --advertise-client",
-            },
             Self::CheckpointBlocked => Definition {
                 name: "checkpoint_blocked",
                 severity: WARNING,
@@ -350,12 +346,6 @@ impl Kind {
                 severity: WARNING,
                 origin: Origin::Standalone,
                 remedy: "check the identity provider or the instance metadata service",
-            },
-            Self::CredentialsUnusable => Definition {
-                name: "credentials_unusable",
-                severity: PROBLEM,
-                origin: Origin::Standalone,
-                remedy: "keep the node running, and correct the credentials file",
             },
             Self::DiskUpkeepFailing => Definition {
                 name: "disk_upkeep_failing",
@@ -388,23 +378,17 @@ impl Kind {
                 origin: Origin::Check,
                 remedy: "the node reloads a replaced file without a restart",
             },
-            Self::CertificateUnusable => Definition {
-                name: "certificate_unusable",
-                severity: PROBLEM,
+            Self::ClientUrlUnusable => Definition {
+                name: "client_url_unusable",
+                severity: WARNING,
                 origin: Origin::Check,
-                remedy: "keep the node running, and replace the file",
+                remedy: "clients that use another URL are unaffected",
             },
             Self::ClocksDiffer => Definition {
                 name: "clocks_differ",
                 severity: WARNING,
                 origin: Origin::Check,
                 remedy: "synchronize the clocks",
-            },
-            Self::DiskUnmeasured => Definition {
-                name: "disk_unmeasured",
-                severity: WARNING,
-                origin: Origin::Check,
-                remedy: "check the data directory and its file system",
             },
             Self::MemberAbsent => Definition {
                 name: "member_absent",
@@ -436,11 +420,11 @@ impl Kind {
                 origin: Origin::Check,
                 remedy: "keep both nodes running, and check the peer's URL, the firewall and both nodes' certificates",
             },
-            Self::SettingsUnusable => Definition {
-                name: "settings_unusable",
+            Self::RehearsalFailed => Definition {
+                name: "rehearsal_failed",
                 severity: PROBLEM,
                 origin: Origin::Check,
-                remedy: "keep the node running, and fix the error of `condition_raised` in its log",
+                remedy: "keep the node running until `netsy status --check` passes",
             },
         }
     }

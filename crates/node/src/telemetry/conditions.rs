@@ -5,12 +5,12 @@
 //! `--can-stop` and the gauge `netsy_condition` all read this table.
 
 use super::condition_kinds::{Definition, Origin, WARNING};
+use super::rehearsals::{Rehearsals, Step};
 use crate::host::clock::unix_millis;
 use netsy_api::ids::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub(crate) use super::condition_kinds::Kind;
@@ -80,28 +80,6 @@ impl Condition {
     }
 }
 
-/// How recent the restart check's result is.
-#[derive(Default)]
-pub(crate) struct Freshness {
-    /// Somebody has read the result, and may be waiting for a newer one.
-    pub(crate) requested: Notify,
-    began: Mutex<Option<Instant>>,
-}
-
-impl Freshness {
-    /// Records that a check that `began` then is complete.
-    pub(crate) fn record(&self, began: Instant) {
-        *self.began.lock() = Some(began);
-    }
-
-    /// The age of the last result. Also requests the next check.
-    pub(crate) fn age_ms(&self) -> Option<u64> {
-        let age = self.began.lock().map(|began| began.elapsed());
-        self.requested.notify_one();
-        age.map(|age| age.as_millis() as u64)
-    }
-}
-
 struct Entry {
     condition: Condition,
     found_at: Instant,
@@ -122,12 +100,12 @@ pub(crate) struct Conditions {
     table: Mutex<BTreeMap<Kind, Entries>>,
     /// Held during a refresh, so that older occurrences never replace newer ones.
     refreshing: Mutex<()>,
-    pub(crate) restart_check: Freshness,
+    pub(crate) rehearsals: Rehearsals,
 }
 
 impl Conditions {
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, table: Mutex::default(), refreshing: Mutex::default(), restart_check: Freshness::default() }
+        Self { node, table: Mutex::default(), refreshing: Mutex::default(), rehearsals: Rehearsals::default() }
     }
 
     /// Replaces the conditions of this `kind`. A condition that was found before keeps its start time.
@@ -200,7 +178,13 @@ impl Conditions {
         table.values().flat_map(raised).cloned().collect()
     }
 
-    /// A line for each problem.
+    /// Why the last rehearsal failed at `step`, if it did.
+    pub(crate) fn rehearsal_failure(&self, step: Step) -> Option<String> {
+        let table = self.table.lock();
+        Some(table.get(&Kind::RehearsalFailed)?.get(step.name())?.condition.message.clone())
+    }
+
+    /// A line for each problem, with its remedy.
     pub(crate) fn problems(&self) -> Vec<String> {
         let table = self.table.lock();
         let mut lines = Vec::new();
@@ -211,10 +195,7 @@ impl Conditions {
                     continue;
                 }
 
-                lines.push(match kind.definition().origin {
-                    Origin::Derived => condition.message.clone(),
-                    Origin::Standalone | Origin::Check => condition.sentence(),
-                });
+                lines.push(condition.sentence());
             }
         }
         lines
@@ -275,12 +256,15 @@ mod tests {
     }
 
     #[test]
-    fn the_line_of_a_check_has_the_remedy_and_the_name() {
+    fn each_line_has_the_remedy_and_the_name() {
         let conditions = conditions();
         conditions.set(Kind::CommitsLost, [Occurrence::new("report", "writes were lost")]);
         conditions.set(Kind::PeerListDead, [Occurrence::new("list", "dead")]);
 
-        let expected = ["writes were lost", "dead; correct NETSY_PEERS or its DNS names (peer_list_dead)"];
+        let expected = [
+            "writes were lost; follow the report in the data directory, then delete it (commits_lost)",
+            "dead; correct NETSY_PEERS or its DNS names (peer_list_dead)",
+        ];
         assert_eq!(conditions.problems(), expected);
     }
 
@@ -294,7 +278,10 @@ mod tests {
 
         find();
         assert!(conditions.all().is_empty());
-        assert_eq!(conditions.problems(), ["no Primary"]);
+        assert_eq!(
+            conditions.problems(),
+            ["no Primary; let the node reach the other voters and the bucket (primary_missing)"]
+        );
         assert!(conditions.counts().contains(&("primary_missing", PROBLEM, 0)));
 
         tokio::time::advance(GRACE_PERIOD).await;

@@ -35,7 +35,7 @@ impl Subject {
             BucketCall::ReadLock => (layout::ELECTOR, false, false),
             BucketCall::SwapLock { .. } => (layout::ELECTOR, true, false),
             BucketCall::ListNodes => (layout::NODES, false, false),
-            BucketCall::MarkStopped { .. } => (layout::NODES, true, false),
+            BucketCall::MarkStopped { .. } | BucketCall::TestWrite => (layout::NODES, true, false),
             BucketCall::LoadLog | BucketCall::CheckSeal { .. } => (layout::LOG, false, true),
             BucketCall::CreateSeal { .. } => (layout::LOG, true, true),
         };

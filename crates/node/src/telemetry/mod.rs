@@ -10,6 +10,7 @@ pub mod metrics;
 pub(crate) mod operations;
 pub(crate) mod outage;
 pub(crate) mod probes;
+pub(crate) mod rehearsals;
 pub mod trace;
 
 use crate::error::StartError;

@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 /// A state that the node cannot see by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Probed {
-    /// The server certificate does not cover an advertised host.
-    CertificateHost,
     /// The objects are kept in the data directory.
     LocalStore,
     /// The Primary cannot follow etcd.
@@ -20,7 +18,6 @@ pub enum Probed {
 impl Probed {
     fn kind_and_subject(self) -> (Kind, &'static str) {
         match self {
-            Self::CertificateHost => (Kind::CertificateLacksHost, "server certificate"),
             Self::LocalStore => (Kind::BucketNotConfigured, "bucket"),
             Self::Migration => (Kind::EtcdNotFollowed, "etcd"),
             Self::TraceExport => (Kind::TraceExportFailing, "collector"),

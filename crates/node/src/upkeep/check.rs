@@ -20,6 +20,7 @@ use netsy_objects::probe::ConditionCheck;
 use netsy_runtime::hold;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -100,6 +101,8 @@ pub(crate) struct CheckState {
     /// Locked for a whole check and its repair.
     verifier: tokio::sync::Mutex<Verifier>,
     conditions: tokio::sync::Mutex<ConditionCheck>,
+    /// This node has begun the destination of a move, which has no snapshot yet.
+    is_log_empty: AtomicBool,
 }
 
 impl BucketChecker {
@@ -148,6 +151,11 @@ impl BucketChecker {
         }
     }
 
+    /// Makes the next check write a snapshot first, instead of reporting the lack of one as damage.
+    pub(crate) fn expect_empty_log(&self) {
+        self.checks.is_log_empty.store(true, Ordering::Relaxed);
+    }
+
     /// A pass in an earlier term may be days old.
     fn begin_term(&self) {
         let mut results = self.checks.results.lock();
@@ -187,6 +195,10 @@ impl BucketChecker {
     /// Without `with_control`, it reads the control objects only to confirm a repair.
     pub(super) async fn check_and_repair(&self, budget: ScrubBudget, with_control: bool) -> Verdict {
         let mut verifier = self.checks.verifier.lock().await;
+        if self.checks.is_log_empty.swap(false, Ordering::Relaxed) {
+            self.repair_or_log().await;
+        }
+
         let mut verdict = self.check(&mut verifier, budget, with_control).await;
         for _ in 0..REPAIRS_MAX {
             if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {

@@ -66,7 +66,7 @@ async fn the_verdict_follows_the_key_files() {
     assert!(status.failing_wrapping_keys == 1 && status.problems()[0].contains("first fails"), "{status:?}");
 
     // The status merges the two lists only if their texts are equal.
-    let report = node.health_of_nodes().await.into_values().next().expect("its own report");
+    let report = node.health_of_nodes(crate::Depth::Machine).await.into_values().next().expect("its own report");
     assert_eq!(report.problems, status.problems());
     assert!(report.conditions.iter().any(|condition| condition.name == "wrapping_key_failing"), "{report:?}");
 

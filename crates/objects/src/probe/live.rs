@@ -57,7 +57,7 @@ pub struct Step {
 
 /// Times the steps, each from the end of the one before.
 struct Report<'a> {
-    on_step: &'a mut dyn FnMut(Step),
+    on_step: &'a mut (dyn FnMut(Step) + Send),
     since: Instant,
     is_denied: bool,
 }
@@ -87,7 +87,7 @@ impl Report<'_> {
 /// Sends every kind of request that a node depends on, under a new prefix in `probe/`, and deletes what it wrote. It
 /// reports every missing permission, and stops at any other failure.
 /// `large_bytes` is the size of a large object that a node writes.
-pub async fn check(bucket: &dyn Bucket, large_bytes: usize, on_step: &mut dyn FnMut(Step)) {
+pub async fn check(bucket: &dyn Bucket, large_bytes: usize, on_step: &mut (dyn FnMut(Step) + Send)) {
     let mut report = Report { on_step, since: Instant::now(), is_denied: false };
     let dir = match unique_dir(netsy_runtime::unix_time().as_secs()) {
         Ok(dir) => dir,
@@ -101,6 +101,12 @@ pub async fn check(bucket: &dyn Bucket, large_bytes: usize, on_step: &mut dyn Fn
     let _ = behaviour(&probe, large_bytes, &mut report).await;
     let problem = remove_all(&probe).await.err().map(|error| left_behind(&probe, error).reason);
     report.step("remove the test objects", problem, None);
+}
+
+/// The first steps of [`check`], under the prefix `dir`.
+pub(super) async fn check_permissions(bucket: &dyn Bucket, dir: String, on_step: &mut (dyn FnMut(Step) + Send)) {
+    let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
+    permissions(&probe, &mut Report { on_step, since: Instant::now(), is_denied: false }).await;
 }
 
 /// One request for each permission. Writes one object, so that little is left if deletes are denied.

@@ -68,11 +68,6 @@ pub async fn open(config: &BucketConfig) -> Result<Buckets> {
     Ok(Buckets::counted(slow(data), slow(control), metrics))
 }
 
-/// Fails if [`open`] could not use the file with the store's CAs. It sends no request. Blocks.
-pub fn check_ca_bundle(config: &BucketConfig) -> Result<()> {
-    if config.provider == Provider::S3 { cloud::check_ca_bundle() } else { Ok(()) }
-}
-
 /// Opens a bucket that will only be read. A directory must exist, and may be read-only or on a network file system.
 pub async fn open_read_only(config: &BucketConfig) -> Result<Arc<dyn Bucket>> {
     match config.provider {

@@ -368,7 +368,7 @@ impl Engine {
         if passed {
             // Whatever needed the revocation requests it again.
             primary.next_plan = self.now;
-            self.bucket.record_success(self.now);
+            self.bucket.record_write(self.now);
             self.tick();
         }
     }

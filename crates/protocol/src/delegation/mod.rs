@@ -299,7 +299,7 @@ impl Delegations {
         let DelegationRecord { term, number, .. } = self.record;
         if rules::may_acknowledge(term, log.promised(), config.mutant) {
             let incarnation = config.me.incarnation;
-            let uses_bucket = bucket.responds(now) && self.is_at_destination(manifest);
+            let uses_bucket = bucket.could_upload(now) && self.is_at_destination(manifest);
             let reaches_bucket = uses_bucket || self.can_fill_destination(manifest);
             outbox.send(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
         }
@@ -320,6 +320,10 @@ impl Engine {
     fn on_bucket_request(&mut self, from: NodeId, record: DelegationRecord) {
         let place = record.place();
         let moves = record.moves();
+        // A Primary that cannot upload repeats its record, to find a voter that can.
+        if place == self.delegations.record.place() {
+            self.bucket.seek_write_evidence(self.now);
+        }
         self.merge_record(record);
 
         let own = &self.delegations.record;

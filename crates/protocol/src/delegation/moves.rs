@@ -8,7 +8,7 @@ use crate::engine::Engine;
 use crate::manifest_view::ManifestView;
 use crate::rejection::Rejection;
 use netsy_api::destination::Destination;
-use netsy_api::ids::{NodeId, Nonce, Term};
+use netsy_api::ids::{NodeId, Term};
 
 impl DelegationRecord {
     pub(super) fn moves(&self) -> u64 {
@@ -40,20 +40,21 @@ impl Engine {
         let delegating = &self.primary.as_ref().filter(|primary| primary.serves())?.delegating;
         if delegating.is_move_complete { delegating.destination.as_ref() } else { None }
     }
-}
 
-impl Engine {
-    /// Handles an operator's request to move to the bucket that holds `claim`.
-    pub(crate) fn on_move_bucket(&mut self, claim: Nonce, url: String) {
+    /// Handles a voter's request to move to the claim that it has reached.
+    pub(crate) fn on_move_bucket(&mut self, destination: Destination) {
         if let Some(why) = self.move_rejection() {
             return self.outbox.report(Report::Declined(Rejection::Move(why)));
         }
-        if self.destination().is_some_and(|current| current.claim == claim) {
+        if self.destination().is_some_and(|current| current.claim == destination.claim) {
             return;
         }
+        if !rules::is_claim_current(destination.number, self.delegations.record.moves(), self.config.mutant) {
+            let why = "the cluster has moved since that bucket was claimed: run `netsy cluster move` again";
+            return self.outbox.report(Report::Declined(Rejection::Move(why)));
+        }
 
-        let number = self.delegations.record.moves() + 1;
-        self.delegate_with(Destination { number, claim, url });
+        self.delegate_with(destination);
     }
 
     fn move_rejection(&self) -> Option<&'static str> {

@@ -88,6 +88,11 @@ pub(super) fn move_copies_needed(rule: QuorumRule, mutant: Option<Mutant>) -> us
     votes_needed(rule, None)
 }
 
+/// R31: a claim is for the move with its `number`, so it is void once the cluster has made that many `moves`.
+pub(super) fn is_claim_current(number: u64, moves: u64, mutant: Option<Mutant>) -> bool {
+    number > moves || is_mutant!(mutant, OutdatedClaimFollowed)
+}
+
 /// R31: a node promises nothing to an Elector whose bucket precedes the destination of the node's record.
 pub(super) fn is_bucket_left(elector_moves: u64, own_moves: u64, mutant: Option<Mutant>) -> bool {
     elector_moves < own_moves && !is_mutant!(mutant, OldBucketElects)

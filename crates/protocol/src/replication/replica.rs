@@ -366,7 +366,7 @@ impl Engine {
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
         // Without the bucket, the piece is from a peer.
         if !self.lacks_bucket() && !self.witness.unregistered {
-            self.bucket.record_success(self.now);
+            self.bucket.record_read(self.now);
         }
         let Some(taking_over) = self.load_of(call) else { return };
         if !self.wants_piece(call, taking_over) {

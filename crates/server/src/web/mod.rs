@@ -67,7 +67,7 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
 
     match path {
         "/" => page::page(),
-        "/status" => status::status(&service, query.has("history")).await,
+        "/status" => status::status(&service, query).await,
         "/metrics" => gzip::if_accepted(request.headers(), scrape::scrape(&service)),
         "/health" => health::health(&service, query).await,
         _ => checks::probe(&service, path, query).await,

@@ -4,14 +4,14 @@ use super::error::{MigrationError, refuse};
 use crate::{Service, cluster_status};
 use netsy_api::operator::UsageRequest;
 use netsy_api::printable;
-use netsy_node::{Node, RestoreState};
+use netsy_node::{Depth, Node, RestoreState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// A new Primary begins its first check of the bucket after five seconds.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(20);
 const VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A restart check may dial for five seconds in each direction.
+/// A rehearsal may dial for five seconds in each direction.
 const RESTART_CHECK_WAIT_MAX: Duration = Duration::from_secs(15);
 
 pub(super) async fn check(service: &Service) -> Result<(), MigrationError> {
@@ -26,19 +26,19 @@ pub(super) async fn check(service: &Service) -> Result<(), MigrationError> {
     check_conditions(service, requested).await
 }
 
-/// Refuses the conditions that fail `netsy status --check`. Only restart checks that began after the cutover was
+/// Refuses the conditions that fail `netsy status --check`. Only rehearsals that began after the cutover was
 /// `requested` count, and each request for the status makes the nodes begin another one.
 async fn check_conditions(service: &Service, requested: Instant) -> Result<(), MigrationError> {
     let began = Instant::now();
     let status = loop {
         let age_max = requested.elapsed();
-        let status = cluster_status::of(service).await;
+        let status = cluster_status::of(service, Depth::Bucket).await;
         let unchecked = status.without_recent_restart_check(age_max).first().map(|node| node.name.clone());
         let Some(name) = unchecked else { break status };
 
         if began.elapsed() >= RESTART_CHECK_WAIT_MAX {
             return refuse(format!(
-                "the check that netsy's node {name} could restart has no recent result: see `netsy status --check`"
+                "the rehearsal of a restart has no recent result on netsy's node {name}: see `netsy status --check`"
             ));
         }
         sleep(VERDICT_POLL_INTERVAL).await;
@@ -58,7 +58,8 @@ async fn check_nodes(node: &Node) -> Result<(), MigrationError> {
         return refuse("netsy has an alarm: see `netsy status`");
     }
     super::preflight::check_quota(node, "the copy", status.db_size_in_use)?;
-    match node.health_of_nodes().await.into_iter().find_map(|(name, health)| Some((name, health.unfit?))) {
+    match node.health_of_nodes(Depth::Machine).await.into_iter().find_map(|(name, health)| Some((name, health.unfit?)))
+    {
         Some((name, why)) => refuse(format!("netsy's node {name} is not healthy ({why}): see `netsy status`")),
         None => Ok(()),
     }

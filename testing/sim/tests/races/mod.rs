@@ -3,6 +3,7 @@
 mod compactions;
 mod failovers;
 mod keep_alives;
+mod moves;
 mod registrations;
 mod removals;
 mod snapshots;

@@ -266,7 +266,7 @@ impl Bench {
             BucketCall::SwapLock { .. } if self.elector => BucketResult::Done,
             BucketCall::SwapLock { .. } => BucketResult::Lost,
             BucketCall::ListNodes => BucketResult::Nodes(self.stopped.iter().map(|n| registered(*n, true)).collect()),
-            BucketCall::MarkStopped { .. } => BucketResult::Done,
+            BucketCall::MarkStopped { .. } | BucketCall::TestWrite => BucketResult::Done,
             BucketCall::LoadLog => {
                 for piece in std::mem::take(&mut self.pieces) {
                     self.engine.step(self.now, Event::LogPiece { call, piece });

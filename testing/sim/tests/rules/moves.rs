@@ -14,7 +14,7 @@ fn destination() -> Option<Destination> {
 }
 
 fn request_move(bench: &mut Bench) {
-    bench.engine.step(bench.now, Event::MoveBucket { claim: Nonce(9), url: "s3://new".to_owned() });
+    bench.engine.step(bench.now, Event::MoveBucket(destination().expect("one")));
     bench.pump();
 }
 
@@ -39,6 +39,18 @@ fn a_move_is_complete_once_a_majority_has_stored_it() {
         let waited = bench.engine.completed_move().is_none();
         bench.record_stored(1, 3);
         waited && bench.engine.completed_move() == destination().as_ref()
+    });
+}
+
+/// Two members with different targets would otherwise move the cluster back and forth.
+#[test]
+fn a_claim_is_void_once_the_cluster_has_made_another_move() {
+    holds(Mutant::OutdatedClaimFollowed, |mutant| {
+        let mut bench = delegated(mutant);
+        request_move(&mut bench);
+        let rival = Destination { number: 1, claim: Nonce(8), url: "s3://other".to_owned() };
+        bench.engine.step(bench.now, Event::MoveBucket(rival));
+        bench.engine.destination() == destination().as_ref()
     });
 }
 

@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::control::claim::StopToMove;
 use crate::control::durability::Statement;
 use crate::control::encryption_state::EncryptionState;
 use crate::control::feature_level::Support;
@@ -32,6 +33,7 @@ pub(crate) const RESTORED_VOTERS_ELECT: Field<bool> = Field::new("restored_voter
 pub(crate) const COPIES_MIN_AUTOMATIC: Field<bool> = Field::new("copies_min_automatic");
 pub(crate) const MOVED_HERE: Field<Destination> = Field::new("moved_here");
 pub(crate) const MOVED_TO: Field<Destination> = Field::new("moved_to");
+pub(crate) const STOPPED_TO_MOVE: Field<StopToMove> = Field::new("stopped_to_move");
 pub(crate) const RESUMED_WITHOUT_DISKS: Field<Term> = Field::new("resumed_without_disks");
 
 // Of `elector.json`.

@@ -93,6 +93,9 @@ impl KeyPairPem {
 pub(super) struct Loaded {
     pub(super) contents: Contents,
     pub(super) server: Arc<ServerConfig>,
+    pub(super) server_key: Arc<CertifiedKey>,
+    /// `None` without a trusted CA.
+    pub(super) verifier: Option<Arc<Verifier>>,
     /// Only for [`Side::Peers`].
     pub(super) client: Option<Arc<ClientConfig>>,
     pub(super) expiry: Expiry,
@@ -133,7 +136,7 @@ impl Loaded {
             Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
             None => builder.with_no_client_auth(),
         };
-        let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key)));
+        let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key.clone())));
         if config.side == Side::Clients {
             server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         }
@@ -143,13 +146,13 @@ impl Loaded {
 
         // No ALPN, so that an etcd member that is probed for its version responds in HTTP/1.
         let client = (config.side == Side::Peers).then(|| {
-            let verifier = verifier.unwrap_or_else(|| {
+            let verifier = verifier.clone().unwrap_or_else(|| {
                 Arc::new(if config.self_signed { Verifier::accept_any() } else { Verifier::new(Trust::system()) })
             });
             outgoing_config(&config.protocols, verifier, Some(outgoing_key)).map(Arc::new)
         });
         let client = client.transpose().map_err(invalid)?;
-        Ok(Self { contents, server: Arc::new(server), client, expiry })
+        Ok(Self { contents, server: Arc::new(server), server_key, verifier, client, expiry })
     }
 }
 

@@ -67,6 +67,10 @@ impl EtcdTls {
         reload::watch(self, interval).await;
     }
 
+    pub fn config(&self) -> &EtcdTlsConfig {
+        &self.config
+    }
+
     /// When the certificates in use expire. Without a CA, `ca` is the server certificate's expiry.
     pub fn expiry(&self) -> Expiry {
         self.loaded.get().expiry
@@ -136,6 +140,15 @@ impl CertificateFiles for EtcdTls {
             return Ok(());
         }
         self.loaded.get().contents.check_unexpired(&self.config)
+    }
+
+    fn covers(&self, host: &str) -> bool {
+        self.config.self_signed || host_name::covers(&self.loaded.get().server_key.cert[0], host)
+    }
+
+    fn is_from_trusted_ca(&self) -> bool {
+        let loaded = self.loaded.get();
+        loaded.verifier.as_ref().is_some_and(|verifier| verifier.trusts_server(&loaded.server_key.cert))
     }
 
     fn warnings(&self, now: i64) -> Vec<ExpiryWarning> {

@@ -40,6 +40,12 @@ impl Verifier {
         Self { allowed, revoked, ..self }
     }
 
+    /// Whether a server's `chain` leads to a trusted CA.
+    pub(super) fn trusts_server(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((trust, (leaf, intermediates))) = self.trust.as_ref().zip(chain.split_first()) else { return false };
+        trust.verify(leaf, intermediates, Use::Server, UnixTime::now()).is_ok()
+    }
+
     fn verify(
         &self,
         leaf: &CertificateDer<'_>,

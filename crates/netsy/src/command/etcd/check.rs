@@ -2,16 +2,17 @@
 
 use super::cluster::{Cluster, Sources};
 use super::flags::{self, Flags, Request};
-use super::guards;
 use super::member::Member;
+use super::security::TlsPlan;
 use super::settings::Settings;
+use super::{guards, next_start};
 use crate::command::cluster_args::{ClusterArgs, as_url};
 use crate::config::sources::Overlap;
 use crate::config::{ClusterConfig, Effective, SettingSource, document, in_file, values};
 use crate::input;
 use anyhow::{Context, bail, ensure};
 use netsy_localdb::LocalDb;
-use netsy_node::Elections;
+use netsy_node::{Elections, NextStart};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ pub fn settings(
     named: &ClusterArgs,
     arguments: &[String],
     warnings: &mut Vec<String>,
-) -> anyhow::Result<(ClusterConfig, Vec<Effective>)> {
+) -> anyhow::Result<(ClusterConfig, Vec<Effective>, NextStart)> {
     ensure!(named.cluster_id.is_none(), "--cluster-id does not apply to `netsy etcd`: use --initial-cluster-token");
     let Request::Run(flags) = flags::parse(arguments)? else {
         bail!("--help and --version are not settings: pass them to `netsy etcd`");
@@ -49,16 +50,17 @@ pub fn settings(
     }
 
     let Settings { flags, member, cluster, client_tls, peer_tls, .. } = Settings::read(flags, &sources, warnings)?;
-    for plan in [client_tls, peer_tls].into_iter().flatten() {
-        plan.load_existing()?;
-    }
+    let load = |plan: Option<TlsPlan>| plan.map_or(Ok(None), TlsPlan::load_existing);
+    let mut next = next_start::of(&member, &cluster, load(client_tls)?, load(peer_tls)?);
+    // The default is relative to the working directory, which need not be the member's.
+    next.data_dir.take_if(|_| !flags.is_set("data-dir"));
     check_first_start(&member)?;
 
     if cluster.uses_local_store {
         warnings.push("NETSY_STORAGE_URL is not set: all data stays in the data directory".to_owned());
     }
     let effective = effective(&flags, &sources, &cluster)?;
-    Ok((cluster.config, effective))
+    Ok((cluster.config, effective, next))
 }
 
 /// As in etcd, the `--initial-*` flags count only while the data directory has neither netsy's data nor etcd's.

@@ -63,7 +63,6 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
 
     let mut warnings = vec![];
     let settings = Settings::read(command_line.clone(), &sources()?, &mut warnings)?;
-    let read_settings = next_start::reader(command_line, sources()?, &settings);
     let Settings { flags, member, cluster, mut endpoints, .. } = settings;
     logging::start(&flags, &settings.log)?;
     report(&flags, &member, &cluster, &warnings);
@@ -72,7 +71,10 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
     let peer_tls = settings.peer_tls.map(TlsPlan::load).transpose()?;
     endpoints::add_listeners(&mut endpoints, &member, client_tls.as_ref())?;
 
+    let launch = Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints);
+    let mode = EtcdMode { member, cluster, client_tls, peer_tls };
     let launch = Launch {
+        read_settings: next_start::reader(command_line, sources()?, settings.options.auth.key_files(), &mode),
         feature_level_max: settings.feature_level_max,
         resume_cluster: settings.resume_cluster,
         peers: settings.peers,
@@ -82,10 +84,9 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
             cors: flags.list("cors"),
             host_whitelist: flags.list("host-whitelist"),
         },
-        read_settings,
-        ..Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints)
+        ..launch
     };
-    run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
+    run_node::run(&launch, &mode, &|_| {})
 }
 
 pub fn sources() -> anyhow::Result<Sources> {

@@ -3,6 +3,7 @@
 use super::cluster::{Cluster, local_store};
 use super::import::Import;
 use super::member::Member;
+use super::next_start;
 use super::{endpoints, guards};
 use crate::command::run_node::NodeCommand;
 use async_trait::async_trait;
@@ -56,8 +57,8 @@ impl EtcdMode {
         is_imported: bool,
     ) -> anyhow::Result<NodeSettings> {
         let Self { cluster, client_tls, peer_tls, .. } = self;
-        let certificates = client_tls.iter().chain(peer_tls).map(|tls| tls.clone() as _);
-        let mut settings = launch.settings(NodeId::new("member")?, certificates.collect());
+        let started = next_start::of(&self.member, cluster, client_tls.clone(), peer_tls.clone());
+        let mut settings = launch.settings(NodeId::new("member")?, started);
         settings.config.advertise_client = texts(&self.member.advertise_client);
         settings.config.advertise_peer = texts(&member.advertise_peer);
         settings.member = Some(MemberFlags { is_imported, ..member_flags(member, cluster, has_data) });
@@ -148,6 +149,6 @@ pub fn member_flags(member: &Member, cluster: &Cluster, has_data: bool) -> Membe
     }
 }
 
-fn texts(urls: &[Url]) -> Vec<String> {
+pub fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }

@@ -1,6 +1,6 @@
 //! Everything that a member's flags, variables and files of settings decide.
 //!
-//! A start, `netsy config check` and a running member's restart check all validate through [`Settings::read`], so they
+//! A start, `netsy config check` and a running member's rehearsal all validate through [`Settings::read`], so they
 //! cannot disagree.
 
 use super::cluster::{Cluster, Sources};

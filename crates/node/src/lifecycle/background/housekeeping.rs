@@ -11,7 +11,7 @@ use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::log::progress::save_progress;
-use crate::telemetry::conditions::{Kind, Occurrence};
+use crate::telemetry::conditions::Kind;
 use crate::write::LogThread;
 use netsy_api::ids::LogIndex;
 use netsy_protocol::quorum::Voter;
@@ -35,13 +35,12 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
 pub(crate) async fn measure_sizes(node: Node) {
-    let Components { config, local, metrics, conditions, .. } = &*node.0;
+    let Components { config, local, metrics, .. } = &*node.0;
     let mut warned = false;
     loop {
         local.measure_size().await;
 
-        let measured = Disk::of(&config.data_dir).await;
-        match &measured {
+        match Disk::of(&config.data_dir).await {
             Ok(disk) => {
                 metrics.disk_bytes_available.store(disk.available, Ordering::Relaxed);
                 metrics.disk_bytes.store(disk.size, Ordering::Relaxed);
@@ -56,10 +55,6 @@ pub(crate) async fn measure_sizes(node: Node) {
             }
             Err(_) => {}
         }
-
-        let failure =
-            measured.err().map(|error| format!("a full disk may go unnoticed, because its size is unknown: {error}"));
-        conditions.set(Kind::DiskUnmeasured, failure.map(|message| Occurrence::new("data directory", message)));
 
         tokio::time::sleep(SIZE_INTERVAL).await;
     }

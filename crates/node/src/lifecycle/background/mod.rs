@@ -6,7 +6,5 @@ pub(super) mod durability;
 pub(super) mod feature_level;
 pub(super) mod hidden;
 pub(super) mod housekeeping;
-mod next_start;
 pub(super) mod nospace;
-pub(super) mod restart_check;
 pub(super) mod stall;

@@ -8,7 +8,7 @@ use crate::cluster::peer_call::PeerCall;
 use crate::cluster::{clock_skew, encryption, founding};
 use crate::error::StartError;
 use crate::host::open_files::ConnectionCaps;
-use crate::lifecycle::background::restart_check;
+use crate::lifecycle::rehearsal;
 use crate::status::{health, member_list, primary_view};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -22,6 +22,7 @@ use netsy_peer::{
     ReplicaStream, message_wire,
 };
 use netsy_protocol::manifest::ProcessId;
+use netsy_protocol::quorum::Voter;
 use std::error::Error;
 use std::future::ready;
 use std::sync::{Arc, Weak};
@@ -115,6 +116,14 @@ fn sync_token_keys(node: Arc<Components>, peer: NodeId) {
     }
 }
 
+/// Announcements are kept only in memory, so a `peer` that has restarted has none.
+fn announce_moves(node: Node, peer: NodeId) {
+    if !node.0.registry.moves.all().is_empty() {
+        let host = node.0.host.clone();
+        host.spawn_until_stop("announcing moves", async move { node.send_announcements(&peer).await });
+    }
+}
+
 impl Handler for PeerHandler {
     fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), Box<dyn Error + Send + Sync>>> {
         // Without a node, nothing that arrives has an effect.
@@ -179,19 +188,24 @@ impl Handler for PeerHandler {
         };
 
         match PeerCall::of_path(&request.path) {
+            Some(PeerCall::AnnounceMoves) => ready(Node(node).serve_announcements(&request.body)).boxed(),
             Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
             Some(PeerCall::DialBack) => {
                 let from = from.clone();
-                async move { restart_check::dial_back(&node, &from.node_id).await }.boxed()
+                async move { rehearsal::dial_back(&node, &from.node_id).await }.boxed()
             }
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
-            Some(PeerCall::Health) => ready(health::serve(&Node(node))).boxed(),
+            Some(PeerCall::Health) => ready(health::serve(&Node(node), &request.body)).boxed(),
             Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
             Some(PeerCall::Latency) => ready(node.latency.serve(request.body)).boxed(),
             Some(PeerCall::LoadKey) => {
                 async move { encryption::serve(&node.registry.store, &request.body).await }.boxed()
             }
             Some(PeerCall::PrimaryView) => primary_view::serve(node).boxed(),
+            Some(PeerCall::ReachedClaim) => {
+                let from = Voter { node_id: from.node_id.clone(), incarnation: from.incarnation };
+                async move { Node(node).serve_reached_claim(from, &request.body).await }.boxed()
+            }
             Some(PeerCall::RefreshMembership) => async move {
                 node.driver.refresh_registrations().await;
                 ForwardReply::Answer(Bytes::new())
@@ -229,6 +243,7 @@ impl Handler for PeerHandler {
                 node.peers.peer_up(&remote.node_id);
                 node.registry.changed.notify_one();
                 node.driver.peer_up(remote.node_id.clone());
+                announce_moves(Node(node.clone()), remote.node_id.clone());
                 sync_token_keys(node, remote.node_id.clone());
             }
             PeerEvent::Down { remote, lost, last, .. } => {

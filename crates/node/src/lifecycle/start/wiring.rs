@@ -31,9 +31,10 @@ use crate::integrity::{DAMAGE_REPORTS, Integrity};
 use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::lifecycle::background::{
-    complete_until, discovery, durability, feature_level, hidden, housekeeping, nospace, restart_check, stall,
+    complete_until, discovery, durability, feature_level, hidden, housekeeping, nospace, stall,
 };
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
+use crate::lifecycle::rehearsal;
 use crate::lifecycle::settings::NodeSettings;
 use crate::log::LocalLog;
 use crate::log::commit_marker::CommitMarker;
@@ -118,8 +119,9 @@ impl Node {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
 
-        if let Some(files) = settings.start_files.clone() {
-            host.spawn_until_stop("restart check", restart_check::run(node.clone(), files, settings.peers.clone()));
+        if let Some(start) = settings.rehearsal.clone() {
+            let rehearsals = rehearsal::task::run(node.clone(), start, buckets.clone(), settings.peers.clone());
+            host.spawn_until_stop("rehearsal", rehearsals);
         }
 
         let stable_peer_urls = settings.stable_peer_urls();
@@ -131,7 +133,7 @@ impl Node {
         host.spawn_until_stop("listings while hidden", hidden::run(peers.clone(), driver.clone()));
         host.spawn_until_stop("member list", driver.clone().follow_member_list());
         host.spawn_until_stop("recording starts", node.clone().record_starts());
-        host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets: buckets.clone() }.run());
+        host.spawn_until_stop("refill", Refiller::new(node.clone(), buckets.clone()).run());
 
         // A node that starts from its disk alone registers once it can use the bucket.
         if let Some(identity) = identity_to_register {
@@ -250,6 +252,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
         conditions: Conditions::new(config.node_id.clone()), probes: Default::default(), index_cache_error: Default::default(),
+        refill_error: Default::default(),
         cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keeps_vote(),
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
         slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()

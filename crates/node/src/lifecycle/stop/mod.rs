@@ -7,12 +7,14 @@ use crate::error::{Ended, StartError, StopError, Unavailable};
 use crate::host::{blocking, failpoint};
 use crate::lifecycle::start::database::quarantine_database;
 use crate::log::progress::save_progress;
+use crate::refill::moves;
 use crate::telemetry::metrics::QUARANTINED;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Time allowed for shutdown in addition to `drain_timeout`, which the engine enforces.
 const STOP_GRACE: Duration = Duration::from_secs(5);
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
@@ -62,12 +64,18 @@ impl Node {
             return Ok(());
         }
 
-        tokio::select! {
+        let departed = tokio::select! {
             biased;
             stopped = driver.deregister() => stopped,
             () = host.wait_ended() => Ok(()),
             () = tokio::time::sleep(STOP_GRACE) => Err(StopError::NotDeregistered),
+        };
+
+        // The cluster may be moving because this store is dead.
+        if let Ok(Err(error)) = tokio::time::timeout(MARK_TIMEOUT, moves::mark_stop(&self.0)).await {
+            tracing::debug!(%error, "could not record the pending move in the bucket");
         }
+        departed
     }
 
     /// Stops the node immediately, even if work is unfinished.

@@ -45,7 +45,7 @@ pub enum NoAllClear {
     )]
     DisconnectedVotersCouldElect,
     #[error(
-        "the check that {} could restart has no recent result: check that node's disk, its load and its peer port",
+        "the rehearsal of a restart has no recent result on {}: check that node's disk, its load and its peer port",
         printable::line(&nodes.join(", "))
     )]
     RestartUnchecked { nodes: Vec<String> },
@@ -110,7 +110,9 @@ impl ClusterStatus {
     /// Whether a move to another bucket is all that keeps the cluster from being restorable. Only restarts end that.
     fn awaits_only_move(&self) -> bool {
         let has = |name: &str| self.conditions.iter().any(|condition| condition.name == name);
-        has("bucket_moved") && !BUCKET_FAULTS.into_iter().any(has)
+        // The faults of a bucket that the cluster is about to leave must not hold up the restart that makes it leave.
+        has("bucket_move_pending") && !has("data_key_unusable")
+            || has("bucket_moved") && !BUCKET_FAULTS.into_iter().any(has)
     }
 
     /// The connected nodes that report no restart check, or only one that began more than `age_max` ago.

@@ -50,7 +50,7 @@ pub(crate) use self::azure::open as open_azure;
 pub(crate) use self::errors::{is_denied, is_not_implemented, is_silence, is_throttled};
 pub(crate) use self::gcs::open as open_gcs;
 pub use self::partition::dns_suffix;
-pub(crate) use self::s3::{check_ca_bundle, endpoint_note, open as open_s3};
+pub(crate) use self::s3::{endpoint_note, open as open_s3};
 pub(crate) use self::wire::is_list_query;
 pub use self::wire::{Wire, chain};
 

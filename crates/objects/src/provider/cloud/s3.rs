@@ -94,12 +94,6 @@ pub(crate) fn endpoint_note(config: &BucketConfig) -> Option<String> {
     })
 }
 
-/// Fails if [`open`] would fail because of the file that `AWS_CA_BUNDLE` names.
-pub(crate) fn check_ca_bundle() -> Result<()> {
-    let Some(roots) = extra_roots()? else { return Ok(()) };
-    Wire::to_services(Some(&roots)).map(drop)
-}
-
 fn extra_roots() -> Result<Option<Vec<u8>>> {
     let Some(path) = env(CA_BUNDLE) else { return Ok(None) };
     std::fs::read(&path)

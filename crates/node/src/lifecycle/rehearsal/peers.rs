@@ -1,111 +1,33 @@
-//! Checks that this node could come back after a restart.
-//!
-//! Open connections and loaded files hide what a start needs. So this task reads the files again, and opens new
-//! connections, with the functions that a start uses. It makes no request to the bucket or to a key service.
+//! Opens a new connection to each peer, as the next process would have to.
 
-use super::next_start;
 use crate::api::{Components, Node};
 use crate::cluster::description::{DescribeError, Description, probe};
 use crate::cluster::peer_call::PeerCall;
-use crate::host::blocking;
-use crate::host::clock::unix_millis;
-use crate::lifecycle::settings::{NextStart, SettingsError, StartFiles};
 use crate::telemetry::conditions::{Kind, Occurrence};
 use bytes::Bytes;
 use futures::future::{join_all, select_ok};
 use netsy_api::ids::NodeId;
+use netsy_net::tls::PeerTls;
 use netsy_peer::{ForwardReply, Remote};
 use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// The time between checks while nobody requests the status.
-const INTERVAL: Duration = Duration::from_secs(30);
-/// The status port is unauthenticated: this pause bounds the work that its clients cause.
-const PAUSE: Duration = Duration::from_secs(1);
 /// Long enough that a busy peer does not look unreachable.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time in which a peer that has closed its port also closes its connections.
+const PAUSE: Duration = Duration::from_secs(1);
 
-/// Checks periodically, and after each request for this node's report. `peer_list` is `NETSY_PEERS`.
-pub(crate) async fn run(node: Node, files: StartFiles, peer_list: Vec<String>) {
-    let components = &*node.0;
-    let freshness = &components.conditions.restart_check;
-
-    loop {
-        tokio::select! {
-            biased;
-            () = freshness.requested.notified() => {}
-            () = tokio::time::sleep(INTERVAL) => {}
-        }
-        let began = Instant::now();
-
-        // The files come first: their check reloads the certificates, so the new connections use those on disk.
-        if check_files(components, &files).await {
-            tokio::join!(check_peers(components), check_peer_list(components, &peer_list));
-            check_members(&node);
-            freshness.record(began);
-        }
-
-        tokio::time::sleep(PAUSE).await;
-    }
+/// Dials the peers and the entries of `peer_list`, with the `changed_tls` if the settings name other certificates now.
+pub(super) async fn check(node: &Node, changed_tls: Option<&PeerTls>, peer_list: &[String]) {
+    let dialer = Dialer { node: &node.0, changed_tls };
+    tokio::join!(check_peers(dialer), check_peer_list(dialer, peer_list));
+    check_members(node);
 }
 
-/// Returns whether the check had a result.
-async fn check_files(node: &Components, files: &StartFiles) -> bool {
-    let files = files.clone();
-    let me = node.config.node_id.clone();
-    let Ok(read) = blocking(move || read_files(files, &me)).await else { return false };
-
-    let settings = match read.settings {
-        Some(next_start) => next_start::obstacle(node, next_start).await,
-        None => None,
-    };
-
-    node.driver
-        .set_unusable_certificate(read.unusable_certificates.first().map(|occurrence| occurrence.subject.clone()));
-    node.conditions.set(Kind::SettingsUnusable, settings);
-    node.conditions.set(Kind::CertificateUnusable, read.unusable_certificates);
-    node.conditions.set(Kind::CertificateExpiring, read.expiring_certificates);
-    true
-}
-
-struct ReadFiles {
-    /// `None` if the settings cannot be read again.
-    settings: Option<Result<NextStart, SettingsError>>,
-    unusable_certificates: Vec<Occurrence>,
-    expiring_certificates: Vec<Occurrence>,
-}
-
-/// Blocks.
-fn read_files(mut files: StartFiles, me: &NodeId) -> ReadFiles {
-    let mut settings = files.read_settings.as_ref().map(|read_settings| read_settings());
-
-    // The next start does not need the files that the settings no longer name.
-    if let Some(Ok(next_start)) = &mut settings
-        && let Some(certificates) = next_start.changed_certificates.take()
-    {
-        files.certificates = certificates;
-    }
-
-    let unusable_certificates = unusable_certificates(&files, me);
-    ReadFiles { settings, unusable_certificates, expiring_certificates: expiring(&files) }
-}
-
-fn unusable_certificates(files: &StartFiles, me: &NodeId) -> Vec<Occurrence> {
-    let errors = files.certificates.iter().filter_map(|certificates| certificates.check().err());
-    let occurrences = errors.map(|error| Occurrence {
-        subject: error.path.display().to_string(),
-        message: format!("the node could not serve after a restart: {error}"),
-        private_error: None,
-        blocks_restart_of: vec![me.clone()],
-    });
-    occurrences.collect()
-}
-
-fn expiring(files: &StartFiles) -> Vec<Occurrence> {
-    let now = unix_millis().0 / 1000;
-    let warnings = files.certificates.iter().flat_map(|certificates| certificates.warnings(now));
-    warnings.map(|warning| Occurrence::new(warning.path.display().to_string(), warning.message)).collect()
+#[derive(Clone, Copy)]
+struct Dialer<'a> {
+    node: &'a Components,
+    changed_tls: Option<&'a PeerTls>,
 }
 
 /// What a new connection between this node and a connected peer depends on.
@@ -132,9 +54,10 @@ enum Unreachable {
 }
 
 /// Opens a new connection to each connected peer. A peer that is down is no fault of this node.
-async fn check_peers(node: &Components) {
+async fn check_peers(dialer: Dialer<'_>) {
+    let node = dialer.node;
     let connected = node.peers.connected();
-    let results = join_all(connected.iter().map(|peer| reconnect(node, &peer.node_id))).await;
+    let results = join_all(connected.iter().map(|peer| reconnect(dialer, &peer.node_id))).await;
 
     // A peer that stops closes its port before its connections.
     if results.iter().any(|result| !matches!(result, Reconnection::Direct)) {
@@ -180,14 +103,19 @@ fn is_still_connected(node: &Components, peer: &Remote) -> bool {
     node.peers.connected().iter().any(|remote| remote.session == peer.session)
 }
 
-async fn reconnect(node: &Components, peer: &NodeId) -> Reconnection {
+async fn reconnect(dialer: Dialer<'_>, peer: &NodeId) -> Reconnection {
+    let node = dialer.node;
     // This node does not dial a peer that is stopping, or whose start it has not heard of yet.
     let urls = dialed_urls(node, peer);
     if urls.is_empty() {
         return Reconnection::Direct;
     }
 
-    let Err(error) = dial(node, peer, &urls).await else { return Reconnection::Direct };
+    let Err(error) = dial(dialer, peer, &urls).await else { return Reconnection::Direct };
+    // The peer would meet the certificates that this process has, not those of the next.
+    if dialer.changed_tls.is_some() {
+        return Reconnection::Impossible(error);
+    }
 
     let response = node.peers.call(peer, PeerCall::DialBack, Bytes::new(), DIAL_TIMEOUT + PAUSE).await;
     let peer_can_dial = response.is_some_and(|its_error| its_error.is_empty());
@@ -197,7 +125,8 @@ async fn reconnect(node: &Components, peer: &NodeId) -> Reconnection {
 /// Responds to a `peer` that cannot dial this node, and asks whether the other direction works.
 pub(crate) async fn dial_back(node: &Components, peer: &NodeId) -> ForwardReply {
     let urls = dialed_urls(node, peer);
-    let dialed = if urls.is_empty() { Err(Unreachable::NoAddress) } else { dial(node, peer, &urls).await };
+    let dialer = Dialer { node, changed_tls: None };
+    let dialed = if urls.is_empty() { Err(Unreachable::NoAddress) } else { dial(dialer, peer, &urls).await };
     ForwardReply::Answer(dialed.err().map(|error| error.to_string()).unwrap_or_default().into())
 }
 
@@ -207,10 +136,10 @@ fn dialed_urls(node: &Components, peer: &NodeId) -> Vec<String> {
 }
 
 /// Fails unless `peer` itself responds at one of its `urls`, which must not be empty.
-async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), Unreachable> {
+async fn dial(dialer: Dialer<'_>, peer: &NodeId, urls: &[String]) -> Result<(), Unreachable> {
     let attempts = urls.iter().map(|url| {
         Box::pin(async move {
-            let found = find_node(node, url).await?.node_id;
+            let found = find_node(dialer, url).await?.node_id;
             if found != *peer {
                 return Err(Unreachable::OtherNode { found, url: url.clone() });
             }
@@ -221,8 +150,8 @@ async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), U
 }
 
 /// The node of this cluster at `url`.
-async fn find_node(node: &Components, url: &str) -> Result<Description, Unreachable> {
-    let found = probe(node.peers.tls(), url, DIAL_TIMEOUT).await?;
+async fn find_node(Dialer { node, changed_tls }: Dialer<'_>, url: &str) -> Result<Description, Unreachable> {
+    let found = probe(changed_tls.or(node.peers.tls()), url, DIAL_TIMEOUT).await?;
     if found.cluster_uid != node.registry.store.cluster_uid() {
         return Err(Unreachable::OtherCluster { url: url.to_owned() });
     }
@@ -230,9 +159,10 @@ async fn find_node(node: &Components, url: &str) -> Result<Description, Unreacha
 }
 
 /// Opens a new connection to each entry of `NETSY_PEERS`.
-async fn check_peer_list(node: &Components, urls: &[String]) {
+async fn check_peer_list(dialer: Dialer<'_>, urls: &[String]) {
+    let node = dialer.node;
     let connected = node.peers.connected();
-    let results = join_all(urls.iter().map(|url| find_node(node, url))).await;
+    let results = join_all(urls.iter().map(|url| find_node(dialer, url))).await;
 
     let mut dead_entries = Vec::new();
     let mut leads_to_a_peer = false;

@@ -1,0 +1,36 @@
+//! The rehearsal of a start, as far as `netsy server`, `netsy etcd` and `netsy config check` share it.
+
+use crate::traces;
+use anyhow::{Context, ensure};
+use netsy_node::{Depth, NextStart, Obstacle, SettingsReader};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Lets a running node `read` its settings again. `None` if one of their `files` is a pipe, which can be read only once.
+pub fn settings_reader(
+    files: impl IntoIterator<Item = PathBuf>,
+    read: impl Fn() -> anyhow::Result<NextStart> + Send + Sync + 'static,
+) -> Option<SettingsReader> {
+    let is_pipe = |path: PathBuf| path.exists() && !path.is_file();
+    if files.into_iter().chain(traces::tls_files()).any(is_pipe) {
+        return None;
+    }
+
+    let read_all = move || {
+        traces::check()?;
+        read()
+    };
+    Some(Arc::new(move || read_all().map_err(|error| format!("{error:#}").into())))
+}
+
+/// Rehearses the `next` start outside a node, and fails with every obstacle. Must not be called within a runtime.
+pub fn check(next: &NextStart, depth: Depth) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
+    let obstacles = runtime.block_on(netsy_node::rehearse(next, depth));
+    runtime.shutdown_background();
+
+    let describe =
+        |obstacle: &Obstacle| format!("a start would fail at the {}: {}", obstacle.step.name(), obstacle.error);
+    ensure!(obstacles.is_empty(), "{}", obstacles.iter().map(describe).collect::<Vec<_>>().join("; "));
+    Ok(())
+}

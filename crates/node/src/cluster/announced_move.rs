@@ -1,0 +1,72 @@
+//! The latest move to another bucket that this node has heard of (R31).
+//!
+//! The nodes pass it on to each other and keep it in memory. An announcement starts no move: it tells operators what is
+//! pending, and makes a stopping voter keep its vote.
+
+use super::Registry;
+use crate::host::clock::unix_millis;
+use netsy_api::destination::Destination;
+use netsy_api::ids::UnixMillis;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// An announcement is forgotten after this long. Its claim stays valid.
+const TTL: Duration = Duration::from_secs(24 * 3_600);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Announcement {
+    pub(crate) destination: Destination,
+    /// No election or revocation through an earlier bucket can succeed any more.
+    pub(crate) is_complete: bool,
+    at: UnixMillis,
+}
+
+/// The latest pending move, and the latest complete one.
+#[derive(Default)]
+pub(crate) struct Announcements {
+    pending: Mutex<Option<Announcement>>,
+    complete: Mutex<Option<Announcement>>,
+}
+
+impl Announcements {
+    /// Records a move that this node has learned of first.
+    pub(crate) fn make(&self, destination: Destination, is_complete: bool) {
+        // It replaces the previous announcement, even if that came from a clock that is ahead.
+        let previous = self.pending.lock().as_ref().map_or(0, |previous| previous.at.0);
+        let at = UnixMillis(unix_millis().0.max(previous + 1));
+        self.merge(Announcement { destination, is_complete, at });
+    }
+
+    pub(crate) fn merge(&self, heard: Announcement) {
+        let is_later = |known: &Announcement| {
+            if heard.is_complete { heard.destination.number > known.destination.number } else { heard.at > known.at }
+        };
+
+        let mut slot = if heard.is_complete { self.complete.lock() } else { self.pending.lock() };
+        if slot.as_ref().is_none_or(is_later) {
+            *slot = Some(heard);
+        }
+    }
+
+    /// What a peer should know.
+    pub(crate) fn all(&self) -> Vec<Announcement> {
+        let mut all = Vec::from_iter(self.pending.lock().clone());
+        all.extend(self.complete.lock().clone());
+        all.retain(|announcement| unix_millis().0 - announcement.at.0 < TTL.as_millis() as i64);
+        all
+    }
+
+    pub(crate) fn complete(&self) -> Option<Destination> {
+        self.complete.lock().as_ref().map(|announcement| announcement.destination.clone())
+    }
+}
+
+impl Registry {
+    /// The announced move, until the cluster has begun it or another.
+    pub(crate) fn pending_move(&self) -> Option<Destination> {
+        let moves = Destination::moves(self.store.guard.destination().as_ref());
+        let mut announced = self.moves.all().into_iter().filter(|announcement| !announcement.is_complete);
+        announced.next().map(|pending| pending.destination).filter(|destination| destination.number > moves)
+    }
+}
