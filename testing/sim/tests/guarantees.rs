@@ -178,7 +178,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
 #[test]
 fn the_documented_table_matches_the_tested_rows() {
     let page = include_str!("../../../docs/reference/guarantees.md");
-    let (_, table) = page.split_once("| what fails | majority |").expect("the table");
+    let (_, table) = page.split_once("| what fails | result |").expect("the table");
     let lines = table.lines().skip(2).take_while(|line| line.starts_with("| "));
     let documented: Vec<&str> = lines.filter_map(|line| line.split(" | ").next()?.strip_prefix("| ")).collect();
     let run: Vec<&str> = rows().iter().map(|row| row.what).collect();
