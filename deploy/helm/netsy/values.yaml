@@ -132,7 +132,7 @@ serviceAccount:
 
 # Environment of netsy, where credentials do not come by workload identity: AWS_REGION, AWS_ACCESS_KEY_ID,
 # GOOGLE_APPLICATION_CREDENTIALS, SSL_CERT_FILE, HTTPS_PROXY, … NETSY_… and TMPDIR are the chart's, except for
-# NETSY_FEATURE_LEVEL_MAX (docs/upgrades.md), NETSY_MIGRATE_* (docs/live-migration.md), NETSY_RESUME_CLUSTER (docs/troubleshooting.md)
+# NETSY_FEATURE_LEVEL_MAX (docs/upgrades.md), NETSY_MIGRATE_* (docs/live-migration.md), NETSY_RESUME_CLUSTER (docs/reference/errors.md)
 # and NETSY_PEERS, which replaces the chart's list (listPeers).
 env: []
 # The same from whole Secrets or ConfigMaps.
