@@ -680,6 +680,20 @@ tests:
           - { labels: '{alertname="NetsyBackupLagging", job="backup"}', value: 1 }
       - { eval_time: 15m, expr: *firing, exp_samples: [] }
 
+  - name: NetsyBackupHasGap
+    # One follower skips revisions after five minutes. Another never does.
+    interval: 1m
+    input_series:
+      - { series: 'netsy_backup_gap_timestamp_seconds{job="backup", instance="a"}', values: 0x4 300x70 }
+      - { series: 'netsy_backup_gap_timestamp_seconds{job="backup-2", instance="a"}', values: 0x75 }
+    promql_expr_test:
+      - { eval_time: 4m, expr: *firing, exp_samples: [] }
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyBackupHasGap", job="backup"}', value: 1 }
+      - { eval_time: 67m, expr: *firing, exp_samples: [] }
+
   - name: NetsyBackupFollowerDown
     # One follower is gone for ten minutes. Another moves to a new address.
     interval: 30s

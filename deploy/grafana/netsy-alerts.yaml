@@ -418,6 +418,19 @@ groups:
             Read the end of its standard error, and start it again. It resumes where the backup ends.
           runbook: docs/runbooks.md#netsybackupfollowerdown
 
+      - alert: NetsyBackupHasGap
+        expr: netsy_backup_gap_timestamp_seconds > 0 and time() - netsy_backup_gap_timestamp_seconds < 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the backup's history has a new gap"
+          description: >-
+            The source no longer had the revisions after the backup's end. The backup has the latest state, but cannot
+            restore the points in the gap.
+          action: >-
+            Run `netsy verify` on the backup, which lists the missing revisions. If the cluster has moved, run
+            `netsy backup` once on its old bucket.
+          runbook: docs/runbooks.md#netsybackuphasgap
+
   - name: netsy-disk
     rules:
       - alert: NetsyNoSpace

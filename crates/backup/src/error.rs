@@ -78,6 +78,14 @@ pub enum Error {
         /// The URL of the cluster's new bucket.
         url: String,
     },
+    /// A backup has copied what it could from a bucket that gets no more writes.
+    #[error("{name} gets no more writes, because its cluster has moved to {url}: back up that bucket from now on")]
+    Left {
+        /// The source's URL.
+        name: String,
+        /// The URL of the cluster's new bucket.
+        url: String,
+    },
     /// The log's times around this one are out of order, and fit more than one state.
     #[error(
         "{} is ambiguous in {name}: the cluster's clock jumped between the writes after revision {after}. Choose a \

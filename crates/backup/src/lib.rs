@@ -42,7 +42,7 @@ pub use copy::{BackedUp, Copied, Followed, Verification, backup, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 pub use history::history;
-pub use point::{Moment, Point, Range, now, utc};
+pub use point::{Gap, Moment, Point, Range, now, utc};
 pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
 pub use retention::Retention;
 pub use source::{DataDirectory, LegacyBucket, RestoreSource};

@@ -66,6 +66,30 @@ impl fmt::Display for Range {
     }
 }
 
+/// Revisions whose changes a history lacks, between two that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    first: Revision,
+    last: Revision,
+}
+
+impl Gap {
+    /// Between a log that ends at `end` and the snapshot at `resumed` that follows it. `None` if no write came between.
+    pub fn between(end: Revision, resumed: Revision) -> Option<Self> {
+        (end < resumed).then(|| Self { first: Revision(end.0 + 1), last: resumed })
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.first == self.last {
+            write!(f, "the change of revision {}", self.first)
+        } else {
+            write!(f, "the changes of revisions {} to {}", self.first, self.last)
+        }
+    }
+}
+
 /// The wall clock.
 pub fn now() -> UnixMillis {
     UnixMillis(jiff::Timestamp::now().as_millisecond())

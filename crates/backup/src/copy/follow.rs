@@ -55,8 +55,9 @@ pub enum Followed {
 /// Extends the backup in `target` until the future is dropped, which is safe at any time. A `retention` replaces the one
 /// that the backup records.
 ///
-/// Fails only before its first run has finished, and not for a store's outage. Later, nothing that happens to the source
-/// ends it or harms the backup, and a backup that is emptied is filled again.
+/// Fails before its first run has finished, but not for a store's outage, and once it has the tail of a bucket that its
+/// cluster has left. Nothing else that happens to the source ends it or harms the backup, and a backup that is emptied is
+/// filled again.
 pub async fn follow(
     source: KeyedBucket,
     target: KeyedBucket,
@@ -81,7 +82,7 @@ pub async fn follow(
 
         match ended {
             Err(Error::Read(ReadError::Store(error))) if error.is_retryable() => report(Followed::Failed(error.into())),
-            Err(error) if last.is_none() => return Err(error),
+            Err(error) if last.is_none() || matches!(error, Error::Left { .. }) => return Err(error),
             Err(error) => report(Followed::Failed(error)),
             Ok(()) => {}
         }
@@ -118,6 +119,7 @@ impl Follower<'_> {
         let (done, _) = catch_up(&source, &mut head, retention, Verification::Sizes).await?;
         self.is_unused.set(done.source_unused_since.is_some());
         (self.report)(Followed::CaughtUp(done));
+        source.require_not_moved()?;
         self.report_synced(&head, as_of);
         Ok(head)
     }
@@ -154,13 +156,15 @@ impl Follower<'_> {
         }
     }
 
-    /// Returns false if the source's log does not continue the backup's.
+    /// Returns false if the source's log does not continue the backup's, or its cluster has left it.
     async fn pass(&self, head: &mut Head) -> Result<bool> {
         if head.is_gone().await? {
             return Err(self.unrestorable("its cluster.json was deleted"));
         }
         let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
-        source.require_not_moved()?;
+        if source.moved_to().is_some() {
+            return Ok(false);
+        }
         let replication = head.replication;
         head.adopt_identity(&source)?;
         let Some(saved) = head.state.clone() else { return Ok(false) };

@@ -31,7 +31,6 @@ pub(super) struct Head {
 impl Head {
     /// Reads the backup of `source` in `target`, or starts one if that is empty. `retention` applies only to a new one.
     pub(super) async fn claim(source: &Timeline, target: KeyedBucket, retention: Option<Retention>) -> Result<Self> {
-        source.require_not_moved()?;
         plaintext::check_source(source).await?;
 
         // The backup is read back with its own copies of the data keys.

@@ -5,6 +5,7 @@
 
 mod copier;
 mod follow;
+mod gap;
 mod head;
 mod plaintext;
 mod repair;
@@ -15,7 +16,7 @@ pub use follow::{Followed, follow};
 pub use repair::Verification;
 
 use crate::error::{Error, Result};
-use crate::point::{Moment, now};
+use crate::point::{Gap, Moment, now};
 use crate::retention::Retention;
 use crate::timeline::{Base, Catalog, ReadPlan, Timeline, start_of};
 use copier::Copier;
@@ -35,8 +36,8 @@ pub struct Copied {
     pub bytes: u64,
     /// The backup's latest revision.
     pub revision: Revision,
-    /// The source no longer had the log after this revision, where the previous run had ended.
-    pub gap_after: Option<Revision>,
+    /// The source's history began after the previous run's end. Only the run that met the gap has it.
+    pub gap: Option<Gap>,
     /// The source's log has a gap, and the points before this revision were not copied.
     pub skipped_before: Option<Revision>,
     /// The source has unencrypted objects before this revision, whose points were not copied.
@@ -74,6 +75,8 @@ pub struct BackedUp {
 
 /// Extends the backup in `target`, or starts one if that is empty. The first run copies all retained history. A
 /// `retention` replaces the one that the backup records.
+///
+/// The caller must report [`Copied::describe_gap`] and [`Timeline::require_not_moved`].
 pub async fn backup(
     source: &Timeline,
     target: KeyedBucket,
@@ -82,7 +85,16 @@ pub async fn backup(
 ) -> Result<BackedUp> {
     let mut head = Head::claim(source, target, retention).await?;
     let (mut done, mut copier) = catch_up(source, &mut head, retention, verification).await?;
-    done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
+    // A bucket that its cluster has left may be older than the backup.
+    if source.moved_to().is_none() {
+        let name = head.target().describe();
+        let upkeep = upkeep::run(&mut copier, &Mutex::new(head)).await;
+        done.expired_before = match (upkeep, done.copied.describe_gap()) {
+            // No later run would report the gap.
+            (Err(error), Some(gap)) => return Err(Error::unusable(name, format_args!("{gap}. Also: {error}"))),
+            (upkeep, _) => upkeep?,
+        };
+    }
     done.copied.objects = copier.objects;
     done.copied.bytes = copier.bytes;
     done.copied.repaired |= copier.repaired;
@@ -98,6 +110,9 @@ async fn catch_up<'a>(
 ) -> Result<(BackedUp, Copier<'a>)> {
     let mut copier = Copier::listing(source, head.target().clone()).await?;
     copier.source_seal = head.source_seal;
+    if let Some(done) = gap::fill(&mut copier, head).await? {
+        return Ok((done, copier));
+    }
     let mut run = Run { copier, head, done: BackedUp::default() };
 
     let backup = run.head.timeline(&source.progress);
@@ -145,6 +160,7 @@ struct Run<'a, 'b> {
 impl Run<'_, '_> {
     /// Copies and reads back what one listing of the source adds.
     async fn extend(&mut self) -> Result<BackupState> {
+        self.done.copied.gap = None;
         let source = self.copier.source;
         let previous = self.head.state.as_ref();
         let catalog = source.catalog().await?;
@@ -206,7 +222,7 @@ impl Run<'_, '_> {
             self.copier.copy_snapshot(snapshot).await?;
         }
 
-        self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
+        self.done.copied.gap = before_gap.and_then(|previous| Gap::between(previous.revision, end.revision));
         if has_plaintext && base.is_some() {
             self.done.copied.plaintext_before = Some(end.revision);
         } else {

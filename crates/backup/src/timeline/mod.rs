@@ -127,11 +127,12 @@ impl Timeline {
         Ok(Self { claims, opened_at, moved_to, damage: Mutex::new(damage), ..timeline })
     }
 
-    /// A backup of a bucket that its cluster has left would never get another write.
-    pub(crate) fn require_not_moved(&self) -> Result<()> {
-        let Some(url) = &self.moved_to else { return Ok(()) };
-        let reason = format!("its cluster has moved to {url}: back up that bucket instead");
-        Err(Error::unusable(self.log.bucket().describe(), reason))
+    /// For a backup that has copied this bucket's tail, and would never get another write from it.
+    pub fn require_not_moved(&self) -> Result<()> {
+        match &self.moved_to {
+            Some(url) => Err(Error::Left { name: self.name(), url: url.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Fails for the latest state of a bucket that its cluster has left, unless stale states are allowed.

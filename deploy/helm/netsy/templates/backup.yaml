@@ -40,7 +40,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 2
+      # Only one run fails for a gap in the history, so a retry would hide it.
+      backoffLimit: 0
       # A pod that never starts would otherwise block every later run.
       activeDeadlineSeconds: {{ $backup.deadlineSeconds | default 21600 | int64 }}
       template:

@@ -143,6 +143,10 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
     await_success(&servers[0], &["status", "--check"]).await;
     let acknowledged = load.stop().await;
 
+    // Some of the load's writes may be in neither bucket.
+    if let Err(failed) = servers[0].command(&["backup", "--to", &backup]) {
+        assert!(failed.contains("has the latest state, but lacks"), "{failed}");
+    }
     servers[0].command(&["backup", "--to", &backup]).unwrap();
     servers[0].command(&["verify", &backup]).unwrap();
     servers[0].command(&["verify", &old]).expect("the history stays readable");

@@ -8,7 +8,7 @@ use crate::command::source::location::{self, BucketArgs};
 use crate::command::terminal::say;
 use crate::config::values::{self, ValueError};
 use crate::{input, logs};
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use netsy_backup::{BackedUp, Copied, Retention, Timeline, Verification, utc};
@@ -96,8 +96,16 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
         progress::warn_of_damage(&timeline);
         Ok((done, timeline, target.describe()))
     })?;
-    report(&done, &target)?;
-    check_freshness(args, &timeline, Freshness::of_backup(&done))
+
+    let checked = report(&done, &target)
+        .and_then(|()| Ok(timeline.require_not_moved()?))
+        .and_then(|()| check_freshness(args, &timeline, Freshness::of_backup(&done)));
+    // No later run reports the gap, so no other failure may hide it.
+    match (done.copied.describe_gap(), checked) {
+        (Some(gap), Ok(())) => Err(anyhow!("{target}: {gap}")),
+        (Some(gap), Err(error)) => Err(anyhow!("{target}: {gap}. Also: {error:#}")),
+        (None, checked) => checked,
+    }
 }
 
 /// A source that is a backup is as old as its own schedule allows, so only `--stale-after` can limit that.
@@ -169,12 +177,6 @@ fn warn_of_damage(done: &BackedUp) {
 }
 
 fn warn(copied: &Copied) {
-    if let Some(revision) = copied.gap_after {
-        logs::on_stderr(&format!(
-            "warning: the bucket no longer has the log after revision {revision}, so the backup continues from a \
-             snapshot and lacks the points in between: back up more often than snapshot.retention"
-        ));
-    }
     if let Some(revision) = copied.skipped_before {
         logs::on_stderr(&format!(
             "warning: the source's log has a gap, so the backup starts at revision {revision}: `netsy verify` lists the \

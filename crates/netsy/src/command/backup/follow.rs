@@ -118,6 +118,10 @@ impl Reporter<'_> {
                 progress::clear();
                 // A full disk or closed pipe on standard output must not end the backup.
                 let _ = copy::report(&done, target);
+                if let Some(gap) = done.copied.describe_gap() {
+                    note(&format!("error: {target}: {gap}"));
+                    self.status.send_modify(|status| status.gap_met_at = now());
+                }
             }
             Followed::Synced { as_of, revision, complete_until, is_unused } => {
                 self.warn_once_if_stale(complete_until);

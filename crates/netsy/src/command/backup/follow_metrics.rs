@@ -24,11 +24,19 @@ pub struct Status {
     pub revision: Revision,
     pub complete_until: UnixMillis,
     pub failures: u64,
+    /// 0 unless this process has met a gap.
+    pub gap_met_at: UnixMillis,
 }
 
 impl Status {
     pub fn new() -> Self {
-        Self { as_of: Instant::now(), revision: Revision(0), complete_until: UnixMillis(0), failures: 0 }
+        Self {
+            as_of: Instant::now(),
+            revision: Revision(0),
+            complete_until: UnixMillis(0),
+            failures: 0,
+            gap_met_at: UnixMillis(0),
+        }
     }
 
     fn exposition(&self) -> String {
@@ -45,6 +53,12 @@ impl Status {
                 "gauge",
                 "The backup has every write acknowledged until this Unix time",
                 (self.complete_until.0 / 1000).to_string(),
+            ),
+            (
+                "gap_timestamp_seconds",
+                "gauge",
+                "The Unix time at which this follower last had to skip revisions, or 0",
+                (self.gap_met_at.0 / 1000).to_string(),
             ),
             ("failures_total", "counter", "Steps that failed and were retried", self.failures.to_string()),
         ];

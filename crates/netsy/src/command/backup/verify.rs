@@ -9,7 +9,7 @@ use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{bail, ensure};
 use clap::Args;
-use netsy_backup::Error;
+use netsy_backup::{Error, Gap};
 use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::encryption::KeyObject;
 use netsy_bucket::read::ReadError;
@@ -35,7 +35,12 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
 
     let name = timeline.name();
     let cluster = timeline.cluster_id();
+    let mut reached = None;
     for range in &verified.ranges {
+        if let Some(gap) = reached.and_then(|reached| Gap::between(reached, range.first.revision)) {
+            say(&format!("Missing: {gap}\n"))?;
+        }
+        reached = reached.max(Some(range.last.revision));
         say(&format!("Restorable: {range}\n"))?;
     }
     if let (Some(range), Some(_)) = (verified.ranges.last(), verified.keys) {

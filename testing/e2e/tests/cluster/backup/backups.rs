@@ -46,8 +46,15 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     let next_chunk = source.store().join(chunk(3));
     client.put("key", "second").await;
     write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
-    assert!(backup(&source, &to).unwrap().contains(&format!("no longer has the log after revision {first},")));
-    assert_eq!(run(&["verify", &text(&to)]).unwrap().matches("Restorable: ").count(), 2);
+    let gap = format!("the changes of revisions {} to ", first + 1);
+    let failed = backup(&source, &to).unwrap_err();
+    assert!(failed.contains(&gap) && failed.contains("snapshot.retention"), "{failed}");
+    assert!(backup(&source, &to).unwrap().contains("Copied 0 objects"));
+    let verified = run(&["verify", &text(&to)]).unwrap();
+    assert!(
+        verified.matches("Restorable: ").count() == 2 && verified.contains(&format!("Missing: {gap}")),
+        "{verified}"
+    );
     assert_eq!(restored(&to, &["--at", &first.to_string()]).await.1.get("key").await.unwrap().value, "first");
     assert_eq!(restored(&to, &[]).await.1.get("key").await.unwrap().value, "second");
     assert!(run(&["history", "key", "--bucket", &text(&to)]).unwrap().contains("2 changes"));
@@ -72,12 +79,41 @@ async fn a_backup_that_began_before_the_first_write_is_intact_after_a_gap() {
     client.put("key", "second").await;
     let next_chunk = source.store().join(chunk(3));
     write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
-    assert!(backup(&source, &to).unwrap().contains("no longer has the log after revision 1,"));
+    assert!(backup(&source, &to).unwrap_err().contains("lacks the changes of revisions 2 to "));
 
     assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
     assert_eq!(restored(&to, &[]).await.1.get("key").await.unwrap().value, "second");
     let refused = restore_into(&Nodes::new(1, ""), &to, &["--at", &skipped.to_string()]).unwrap_err();
     assert!(refused.contains("is not available"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_follower_reports_a_gap_and_continues() {
+    let (source, client) = started_with_snapshots_held(NO_RETENTION).await;
+    let to = source.directory().join("backup");
+    let first = client.put("key", "first").await;
+    backup(&source, &to).unwrap();
+    let next_chunk = source.store().join(chunk(3));
+    client.put("key", "second").await;
+    write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+
+    let address = netsy_e2e::ports::free_address();
+    let follow = ["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(&to)];
+    let mut follower = netsy_harness::Process::new("follower", source.directory().join("follower.log"));
+    follower.start(netsy(&follow).args(["--listen-metrics", &address])).unwrap();
+    let has_gap = |metrics: String| {
+        metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("netsy_backup_gap_timestamp_seconds "))
+            .any(|time| time != "0")
+    };
+    wait_for("the metric of the gap", async || netsy_e2e::http::get(&address, "/metrics").await.is_ok_and(has_gap))
+        .await;
+    let log = follower.log_since_start();
+    assert!(log.contains(&format!("lacks the changes of revisions {} to ", first + 1)), "{log}");
+
+    let later = client.put("key", "later").await.to_string();
+    netsy_e2e::retry(60, async || run(&["get", "key", "--at", &later, "--bucket", &text(&to)])).await;
 }
 
 #[tokio::test]

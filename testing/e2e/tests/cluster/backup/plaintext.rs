@@ -1,7 +1,7 @@
 //! With a wrapping key, or from a source that encrypts, `backup` and `restore` write no plaintext.
 
 use super::*;
-use netsy_e2e::retry;
+use netsy_e2e::eventually;
 use serde_json::json;
 
 const VARIABLE: &str = "NETSY_ENCRYPTION_KEYS";
@@ -78,8 +78,10 @@ async fn the_plaintext_history_of_a_converted_cluster_is_not_copied() {
     source.node(1).options_mut().env.push((VARIABLE.to_owned(), key.clone()));
     source.hold("snapshots");
     source.start().await;
-    let rotate = ["keys", "rotate", "--bucket", &store, "--endpoints", &source.endpoints()];
-    retry(60, async || run_with(VARIABLE, &key, &rotate)).await;
+    let encrypts = || read_json(source.store().join("cluster.json")).to_string().contains("plaintext_remains");
+    eventually("the cluster to encrypt", encrypts).await;
+    // A write waits until the node has finished the switch.
+    source.node(1).client().await.put("marker/2", "encrypted").await;
 
     let back_up = |keys: &str, to: &Path| run_with(VARIABLE, keys, &["backup", "--bucket", &store, "--to", &text(to)]);
     assert!(back_up("", &new).is_err());
@@ -93,6 +95,8 @@ async fn the_plaintext_history_of_a_converted_cluster_is_not_copied() {
 
     source.step_until("snapshots", || back_up(&key, &new).is_ok()).await;
     source.node(1).client().await.put("marker/3", "").await;
+    let gap = back_up(&key, &earlier).unwrap_err();
+    assert!(gap.contains("lacks the changes of revisions 3 to 4") && gap.contains("only in plaintext"), "{gap}");
     for (to, expected) in [(&new, vec![]), (&earlier, copied_earlier)] {
         back_up(&key, to).unwrap();
         assert_eq!(readable(to), expected);
