@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::bucket::Result;
+use crate::variables::Variables;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Provider {
@@ -36,7 +37,9 @@ pub struct BucketConfig {
     pub path: PathBuf,
     /// Prepended to every key with a `/`; empty for none.
     pub key_prefix: String,
-    /// `None` uses the provider's standard environment variables.
+    /// Where the credentials come from, and whatever these settings leave open.
+    pub variables: Variables,
+    /// `None` leaves it to the variables.
     pub endpoint: Option<String>,
     pub region: Option<String>,
     /// S3: `endpoint/bucket/key` instead of `bucket.endpoint/key`. `None`: on if an endpoint is set.
@@ -62,6 +65,7 @@ impl BucketConfig {
             bucket: String::new(),
             path: PathBuf::new(),
             key_prefix: String::new(),
+            variables: Variables::Standard,
             endpoint: None,
             region: None,
             path_style: None,
@@ -78,6 +82,12 @@ impl BucketConfig {
     /// The error's `reason` names the setting.
     pub fn validate(&self) -> Result<()> {
         crate::provider::validate(self)
+    }
+
+    /// Fails if this target of a copy would be sent credentials that are meant for another store, such as the `source`'s.
+    /// Sends no request.
+    pub fn check_target(&self, source: Option<&Self>) -> Result<()> {
+        crate::provider::check_target(self, source)
     }
 
     /// A warning about an endpoint that comes from outside these settings and the variables.

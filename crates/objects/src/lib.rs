@@ -11,6 +11,7 @@
 //! | `bucket` | The trait, and its errors |
 //! | `bucket_traits` | What a store's responses have shown of its features |
 //! | `layout` | The keys of all objects |
+//! | `variables` | The environment of a bucket, or of a copy's target |
 //! | `wrapper` | Forwards requests to another bucket |
 //! | `fault`, `gated`, `slow` | Buckets that fail, refuse or delay requests |
 //! | `config`, `provider`, `credentials`, `retry`, `resolve`, `calls`, `outage`, `responses` | The providers, with their credentials, retries, conditional writes and statistics |
@@ -35,6 +36,7 @@ pub mod resolve;
 pub mod responses;
 pub mod retry;
 pub mod slow;
+mod variables;
 mod wrapper;
 
 pub use bucket::{
@@ -45,3 +47,4 @@ pub use config::{BucketConfig, Encryption, Provider};
 pub use provider::{
     Buckets, LATENCY_VARIABLE, Wire, chain, check_ca_bundle, dns_suffix, fs_ops, open, open_over, open_read_only,
 };
+pub use variables::{TARGET_PREFIX, Variables};

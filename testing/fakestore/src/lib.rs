@@ -150,7 +150,17 @@ impl FakeStore {
         self.state.objects.lock().open_uploads()
     }
 
-    /// The last call's `authorization` header and session token, which nothing checks.
+    /// Refuses the S3 calls that name another access key. It does not check their signatures.
+    pub fn accept_only(&self, key_id: &str) {
+        *self.state.only_key.lock() = Some((key_id.to_owned(), 0));
+    }
+
+    /// The calls that [`Self::accept_only`] has refused.
+    pub fn calls_with_other_keys(&self) -> u64 {
+        self.state.only_key.lock().as_ref().map_or(0, |(_, refused)| *refused)
+    }
+
+    /// The last call's `authorization` header and session token.
     pub fn last_authorization(&self) -> String {
         self.state.authorization.lock().clone()
     }

@@ -55,6 +55,8 @@ pub(crate) struct State {
     /// The credentials of the last call.
     pub authorization: Mutex<String>,
     pub last_headers: Mutex<HeaderMap>,
+    /// The only S3 access key that is accepted, and the number of calls with another.
+    pub only_key: Mutex<Option<(String, u64)>>,
     /// The calls that named a customer-managed encryption key, with that key.
     pub customer_keys: Mutex<Vec<(Op, String)>>,
 }
@@ -73,6 +75,7 @@ impl State {
             seen: Mutex::default(),
             authorization: Mutex::default(),
             last_headers: Mutex::default(),
+            only_key: Mutex::default(),
             customer_keys: Mutex::default(),
         }
     }
@@ -116,6 +119,12 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<HttpRes
     let header = |name| head.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
     *state.authorization.lock() = format!("{} {}", header("authorization"), header("x-amz-security-token"));
     state.last_headers.lock().clone_from(&head.headers);
+    if let Some((key_id, refused)) = &mut *state.only_key.lock()
+        && !header("authorization").contains(&format!("Credential={key_id}/"))
+    {
+        *refused += 1;
+        return Ok(status(StatusCode::FORBIDDEN, "InvalidAccessKeyId"));
+    }
     let customer_key = match state.dialect {
         Dialect::Azure => header("x-ms-encryption-scope"),
         Dialect::S3 => header("x-amz-server-side-encryption-aws-kms-key-id"),

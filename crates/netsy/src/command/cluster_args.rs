@@ -7,6 +7,7 @@ use crate::config::{self, Loaded};
 use crate::input;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use netsy_objects::Variables;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -60,12 +61,13 @@ impl ClusterArgs {
             sources.storage_url = None;
         }
 
-        let loaded = match &file {
+        let mut loaded = match &file {
             Some(file) if !is_named_in_file && !uses_url => {
                 location::load_with_default_id(file, self.cluster_id.as_deref().unwrap_or(CLUSTER_ID))?
             }
             _ => self.load_from(&sources, overlap)?,
         };
+        loaded.use_variables(Variables::of_target());
         Ok(NewCluster { loaded, is_named: is_named_in_file || self.cluster_id.is_some(), has_file: file.is_some() })
     }
 

@@ -19,7 +19,8 @@ const METHOD: &str = "MoveBucket";
 
 #[derive(Args)]
 pub struct MoveArgs {
-    /// The empty bucket, by URL, directory or cluster file. This command needs credentials for it, but none for the old one.
+    /// The empty bucket, by URL, directory or cluster file. This command needs no credentials for the old one.
+    /// Its own credentials and endpoint go in NETSY_TO_AWS_ACCESS_KEY_ID and so on.
     #[arg(long, value_name = "URL")]
     to: PathBuf,
     /// Do not ask for confirmation.
@@ -31,6 +32,7 @@ pub struct MoveArgs {
 
 pub fn run(args: MoveArgs) -> anyhow::Result<()> {
     let loaded = ClusterArgs { config: None, cluster_id: None }.load_target(Some(&args.to))?.loaded;
+    location::check_target(&loaded.config.storage, None)?;
     let target = location::prepared(loaded)?;
     let url = config::location::url(&target.storage);
     ensure!(url.len() <= Destination::URL_BYTES_MAX, "--to has over {} bytes: shorten it", Destination::URL_BYTES_MAX);

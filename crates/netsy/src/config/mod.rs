@@ -102,6 +102,15 @@ pub struct Loaded {
     previous_storage: Option<BucketConfig>,
 }
 
+impl Loaded {
+    /// Opens the bucket with these variables, wherever it turns out to be.
+    pub fn use_variables(&mut self, variables: netsy_objects::Variables) {
+        for storage in [&mut self.config.storage].into_iter().chain(&mut self.previous_storage) {
+            storage.variables = variables;
+        }
+    }
+}
+
 /// The problems of a cluster file. They are displayed one per line, each with the file's name.
 #[derive(Debug)]
 pub struct InvalidFile {

@@ -89,6 +89,7 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
 
     if is_for_tests(name)
         || matches!(name, "NETSY_ENCRYPTION_KEYS" | "NETSY_ENCRYPTION_REQUIRED")
+        || name.starts_with(netsy_objects::TARGET_PREFIX)
         || is_service_link(name, value)
     {
         return None;

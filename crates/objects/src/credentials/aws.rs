@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 
-use super::{Errors, Files, TrialSlot, env, rebuilt_after_suspend, retry};
+use super::{Errors, Files, TrialSlot, Variables, env, rebuilt_after_suspend, retry};
 use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -28,35 +28,32 @@ pub struct Found {
 }
 
 pub async fn provider(
+    variables: Variables,
     builder: &AmazonS3Builder,
     wire: &Wire,
     trial: TrialSlot<AwsCredential>,
     errors: Arc<Errors>,
 ) -> Result<Found> {
-    check_variables()?;
-    let files = Files::new(credential_files(), errors);
-    let Found { provider, region } = from_chain(builder, wire).await?;
+    check_variables(variables)?;
+    let files = Files::new(credential_files(variables), errors);
+    let Found { provider, region } = from_chain(variables, builder, wire).await?;
     let builder = builder.clone();
     let wire = wire.clone();
     let make = move || {
         let builder = builder.clone();
         let wire = wire.clone();
-        async move { from_chain(&builder, &wire).await.map(|found| found.provider) }.boxed()
+        async move { from_chain(variables, &builder, &wire).await.map(|found| found.provider) }.boxed()
     };
     Ok(Found { provider: files.watch(provider, Box::new(make), trial), region })
 }
 
 /// Refuses a variable that cannot be part of a request's header, on which `object_store` panics.
-fn check_variables() -> Result<()> {
+fn check_variables(variables: Variables) -> Result<()> {
     // Among the settings of the HTTP client is a certificate of several lines.
     let is_setting = |name: &str| name.parse().is_ok_and(|key| !matches!(key, AmazonS3ConfigKey::Client(_)));
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy();
-        if name.starts_with("AWS_")
-            && is_setting(&name.to_ascii_lowercase())
-            && value.to_string_lossy().contains(char::is_control)
-        {
-            let why = format!("{name} has a line break or another control character: remove it");
+    for (name, value) in variables.all() {
+        if name.starts_with("AWS_") && is_setting(&name.to_ascii_lowercase()) && value.contains(char::is_control) {
+            let why = format!("{} has a line break or another control character: remove it", variables.name(&name));
             return Err(BucketError::refused("open", "", why));
         }
     }
@@ -64,39 +61,64 @@ fn check_variables() -> Result<()> {
 }
 
 /// The files that the chain may read.
-fn credential_files() -> Vec<PathBuf> {
-    if env("AWS_ACCESS_KEY_ID").is_some() {
+fn credential_files(variables: Variables) -> Vec<PathBuf> {
+    if variables.get("AWS_ACCESS_KEY_ID").is_some() {
         return Vec::new();
     }
     let tokens = ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"];
-    tokens.into_iter().filter_map(env).map(PathBuf::from).chain(profile_files()).collect()
+    tokens
+        .into_iter()
+        .filter_map(|name| variables.get(name))
+        .map(PathBuf::from)
+        .chain(profile_files(variables).into_iter().flatten())
+        .collect()
 }
 
-async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
+async fn from_chain(variables: Variables, builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
     let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
-    if env("AWS_ACCESS_KEY_ID").is_none()
-        && let Some(why) = profile()
+    if variables.get("AWS_ACCESS_KEY_ID").is_none()
+        && let Some(why) = profile(variables)
     {
         // Roles are assumed in the profile's region, which need not be the bucket's.
-        let own = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).or(profile_region().await);
-        return sdk_chain(&why, own.or(region), wire).await;
+        let own = variables
+            .get("AWS_REGION")
+            .or_else(|| variables.get("AWS_DEFAULT_REGION"))
+            .or(profile_region(variables).await);
+        return sdk_chain(variables, &why, own.or(region), wire).await;
     }
 
     let region = region.unwrap_or_else(|| DEFAULT_REGION.into());
-    if !variables_select_source() && (cfg!(feature = "aws-profile") || metadata_disabled()) {
-        return sdk_chain("without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies", Some(region), wire)
-            .await;
+    if variables == Variables::Target {
+        // The SDK's default chain would find the source's keys.
+        if !variables_select_source(variables)
+            && (metadata_disabled(variables) || metadata_disabled(Variables::Standard))
+        {
+            let why = format!("the target has no credentials: set {}", variables.name("AWS_ACCESS_KEY_ID"));
+            return Err(BucketError::refused("open", "", why));
+        }
+    } else if !variables_select_source(variables) && (cfg!(feature = "aws-profile") || metadata_disabled(variables)) {
+        return sdk_chain(
+            variables,
+            "without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies",
+            Some(region),
+            wire,
+        )
+        .await;
     }
 
     // A private network has an endpoint only for the STS of its own region, which need not be the bucket's.
-    let region = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).unwrap_or(region);
-    let sts = env("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| format!("https://sts.{region}.{}", dns_suffix(&region)));
+    let region = variables.get("AWS_REGION").or_else(|| variables.get("AWS_DEFAULT_REGION")).unwrap_or(region);
+    let sts = variables
+        .get("AWS_ENDPOINT_URL_STS")
+        .unwrap_or_else(|| format!("https://sts.{region}.{}", dns_suffix(&region)));
     let mut builder = builder
         .clone()
         .with_retry(retry())
         .with_http_connector(wire.clone())
         .with_config(AmazonS3ConfigKey::StsEndpoint, sts);
-    if let Some(endpoint) = env("AWS_METADATA_ENDPOINT").or_else(|| env("AWS_EC2_METADATA_SERVICE_ENDPOINT")) {
+    if let Some(endpoint) =
+        variables.get("AWS_METADATA_ENDPOINT").or_else(|| variables.get("AWS_EC2_METADATA_SERVICE_ENDPOINT"))
+    {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
 
@@ -104,75 +126,79 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
         let store = builder.clone().build().map_err(|e| BucketError::refused("open", "", chain(&e)))?;
         Ok(Arc::clone(store.credentials()))
     })?;
-    Ok(Found { provider, region: profile_region().await })
+    Ok(Found { provider, region: profile_region(variables).await })
 }
 
-fn variables_select_source() -> bool {
-    let set = |name| env(name).is_some();
+fn variables_select_source(variables: Variables) -> bool {
+    let set = |name| variables.get(name).is_some();
     set("AWS_ACCESS_KEY_ID")
         || set("AWS_SECRET_ACCESS_KEY")
         || (set("AWS_WEB_IDENTITY_TOKEN_FILE") && set("AWS_ROLE_ARN"))
         || set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
         || (set("AWS_CONTAINER_CREDENTIALS_FULL_URI") && set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"))
         || set("AWS_METADATA_ENDPOINT")
-        || (set("AWS_IMDSV1_FALLBACK") && !metadata_disabled())
+        || (set("AWS_IMDSV1_FALLBACK") && !metadata_disabled(variables))
 }
 
-fn metadata_disabled() -> bool {
-    env("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+fn metadata_disabled(variables: Variables) -> bool {
+    variables.get("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-async fn profile_region() -> Option<String> {
+async fn profile_region(variables: Variables) -> Option<String> {
     #[cfg(feature = "aws-profile")]
-    if profile().is_some() {
-        return super::aws_profile::region().await;
+    if profile(variables).is_some() {
+        return super::aws_profile::region(variables).await;
     }
     None
 }
 
 /// The variable that selects a profile, and its value. The SDK knows only the first.
-pub(super) fn named_profile() -> Option<(&'static str, String)> {
-    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find_map(|variable| Some((variable, env(variable)?)))
+pub(super) fn named_profile(variables: Variables) -> Option<(&'static str, String)> {
+    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find_map(|variable| Some((variable, variables.get(variable)?)))
 }
 
 /// Why profiles apply, if they do: a variable names one, or a profile file exists.
-fn profile() -> Option<String> {
-    if let Some((variable, name)) = named_profile() {
-        return Some(format!("{variable} names {name:?}"));
+fn profile(variables: Variables) -> Option<String> {
+    if let Some((variable, name)) = named_profile(variables) {
+        return Some(format!("{} names {name:?}", variables.name(variable)));
     }
-    profile_files().into_iter().find(|path| path.is_file()).map(|path| format!("there is {}", path.display()))
+    profile_files(variables)
+        .into_iter()
+        .flatten()
+        .find(|path| path.is_file())
+        .map(|path| format!("there is {}", path.display()))
 }
 
-/// The files that the SDK reads.
-fn profile_files() -> Vec<PathBuf> {
+/// The configuration file and the credentials file.
+pub(super) fn profile_files(variables: Variables) -> [Option<PathBuf>; 2] {
     let files = [("AWS_CONFIG_FILE", "~/.aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")];
     let expanded = |(variable, usual): (&str, &str)| {
-        let path = PathBuf::from(env(variable).unwrap_or(usual.into()));
+        let path = PathBuf::from(variables.get(variable).unwrap_or(usual.into()));
         match path.strip_prefix("~") {
             Ok(in_home) => env("HOME").map(|home| PathBuf::from(home).join(in_home)),
             Err(_) => Some(path),
         }
     };
-    files.into_iter().filter_map(expanded).collect()
+    files.map(expanded)
 }
 
 /// The S3 endpoint that the selected profile names. Fails if a profile file has a syntax error.
-pub(crate) fn profile_endpoint() -> Result<Option<String>> {
+pub(crate) fn profile_endpoint(variables: Variables) -> Result<Option<String>> {
     #[cfg(feature = "aws-profile")]
-    if profile().is_some() {
-        return super::aws_profile::s3_endpoint();
+    if profile(variables).is_some() {
+        return super::aws_profile::s3_endpoint(variables);
     }
     Ok(None)
 }
 
 #[cfg(not(feature = "aws-profile"))]
-async fn sdk_chain(why: &str, _: Option<String>, _: &Wire) -> Result<Found> {
+async fn sdk_chain(_: Variables, why: &str, _: Option<String>, _: &Wire) -> Result<Found> {
     let what = "this build of netsy cannot read AWS profiles (cargo feature aws-profile): set AWS_ACCESS_KEY_ID and \
                 AWS_SECRET_ACCESS_KEY, or build it with the feature";
     Err(BucketError::refused("open", "", format_args!("{why}, but {what}")))
 }
 
 #[cfg(feature = "aws-profile")]
-async fn sdk_chain(why: &str, region: Option<String>, wire: &Wire) -> Result<Found> {
-    super::aws_profile::provider(why, region, wire).await
+async fn sdk_chain(variables: Variables, why: &str, region: Option<String>, wire: &Wire) -> Result<Found> {
+    super::aws_profile::provider(variables, why, region, wire).await
 }

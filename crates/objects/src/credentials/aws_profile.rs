@@ -5,11 +5,12 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use aws_config::meta::region::ProvideRegion;
-use aws_config::profile::{ProfileFileRegionProvider, ProfileSet};
+use aws_config::profile::{ProfileFileCredentialsProvider, ProfileFileRegionProvider, ProfileSet};
+use aws_config::provider_config::ProviderConfig;
 use aws_config::{BehaviorVersion, Region};
 use aws_credential_types::provider::{ProvideCredentials, SharedCredentialsProvider};
 use aws_runtime::env_config::EnvConfigValue;
-use aws_runtime::env_config::file::EnvConfigFiles;
+use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
 use aws_smithy_runtime_api::client::http::{
     HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
 };
@@ -22,8 +23,8 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use tokio::sync::Mutex;
 
-use super::aws::{Found, named_profile};
-use super::{TIMEOUT, env};
+use super::aws::{DEFAULT_REGION, Found, named_profile, profile_files};
+use super::{TIMEOUT, Variables};
 use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain};
 
@@ -34,16 +35,32 @@ const UNDATED_AGE_MAX: Duration = Duration::from_secs(900);
 /// Size limit for a token service's response.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
-fn selected() -> String {
-    named_profile().map_or("default".into(), |(_, name)| name)
+fn selected(variables: Variables) -> String {
+    named_profile(variables).map_or("default".into(), |(_, name)| name)
+}
+
+fn files(variables: Variables) -> EnvConfigFiles {
+    if variables == Variables::Standard {
+        return EnvConfigFiles::default();
+    }
+    // The SDK needs at least one file, and fails for a named one that does not exist.
+    let mut files = EnvConfigFiles::builder().with_contents(EnvConfigFileKind::Config, "");
+    for (kind, path) in
+        [EnvConfigFileKind::Config, EnvConfigFileKind::Credentials].into_iter().zip(profile_files(variables))
+    {
+        if let Some(path) = path.filter(|path| path.is_file()) {
+            files = files.with_file(kind, path);
+        }
+    }
+    files.build()
 }
 
 /// Parses the profile files. Blocks.
-fn profiles() -> Result<ProfileSet> {
+fn profiles(variables: Variables) -> Result<ProfileSet> {
     let real_files = Default::default();
     let real_variables = Default::default();
-    let files = EnvConfigFiles::default();
-    let load = aws_config::profile::load(&real_files, &real_variables, &files, Some(selected().into()));
+    let files = files(variables);
+    let load = aws_config::profile::load(&real_files, &real_variables, &files, Some(selected(variables).into()));
     // The function is async, but reads its files synchronously.
     futures::executor::block_on(load).map_err(|error| {
         let error = chain(&error).replace("\n ", "");
@@ -52,31 +69,44 @@ fn profiles() -> Result<ProfileSet> {
 }
 
 /// The selected profile's endpoint for S3, or else for all services.
-pub(super) fn s3_endpoint() -> Result<Option<String>> {
-    let profiles = profiles()?;
-    let variable = env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
+pub(super) fn s3_endpoint(variables: Variables) -> Result<Option<String>> {
+    let profiles = profiles(variables)?;
+    let variable = variables.get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
     let switches = [variable.as_deref(), profiles.get("ignore_configured_endpoint_urls")];
     if switches.into_iter().flatten().any(|value| value.eq_ignore_ascii_case("true")) {
         return Ok(None);
     }
-    let variables = Default::default();
-    let found = EnvConfigValue::new().profile("endpoint_url").service_id("S3").load(&variables, Some(&profiles));
+    let unused = Default::default();
+    let found = EnvConfigValue::new().profile("endpoint_url").service_id("S3").load(&unused, Some(&profiles));
     // The SDK keeps a comment that follows a nested value.
     Ok(found.and_then(|(value, _)| value.split_whitespace().next().map(str::to_owned)))
 }
 
 /// The selected profile's region. Reads files only.
-pub(crate) async fn region() -> Option<String> {
-    let provider = ProfileFileRegionProvider::builder().profile_name(selected()).build();
+pub(crate) async fn region(variables: Variables) -> Option<String> {
+    let provider =
+        ProfileFileRegionProvider::builder().profile_files(files(variables)).profile_name(selected(variables)).build();
     ProvideRegion::region(&provider).await.map(|region| region.to_string())
 }
 
 /// `why` is what made us look. Without a `region`, the instance metadata service is queried for one.
-pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> Result<Found> {
+pub(crate) async fn provider(variables: Variables, why: &str, region: Option<String>, wire: &Wire) -> Result<Found> {
     // The SDK would report a syntax error only when credentials are needed, and like an outage.
-    profiles()?;
-    let mut loader =
-        aws_config::defaults(BehaviorVersion::latest()).profile_name(selected()).http_client(Client(wire.clone()));
+    profiles(variables)?;
+    let bridge = |provider| Arc::new(Bridge { provider, why: why.to_string(), cached: Mutex::new(None) });
+    if variables == Variables::Target {
+        // Only the profile, because the default chain begins with the source's variables.
+        let sts_region = Region::new(region.clone().unwrap_or_else(|| DEFAULT_REGION.into()));
+        let config =
+            ProviderConfig::without_region().with_region(Some(sts_region)).with_http_client(Client(wire.clone()));
+        let builder = ProfileFileCredentialsProvider::builder().configure(&config);
+        let provider = builder.profile_files(files(variables)).profile_name(selected(variables)).build();
+        return Ok(Found { provider: bridge(SharedCredentialsProvider::new(provider)), region });
+    }
+
+    let mut loader = aws_config::defaults(BehaviorVersion::latest())
+        .profile_name(selected(variables))
+        .http_client(Client(wire.clone()));
     if let Some(region) = region {
         loader = loader.region(Region::new(region));
     }
@@ -84,10 +114,7 @@ pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> 
     let Some(provider) = config.credentials_provider() else {
         return Err(BucketError::refused("open", "", format_args!("{why}, but it provides no credentials")));
     };
-    Ok(Found {
-        provider: Arc::new(Bridge { provider, why: why.to_string(), cached: Mutex::new(None) }),
-        region: config.region().map(|r| r.as_ref().to_string()),
-    })
+    Ok(Found { provider: bridge(provider), region: config.region().map(|r| r.as_ref().to_string()) })
 }
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
 
-use super::{Errors, Files, env, rebuilt_after_suspend, retry};
+use super::{Errors, Files, Variables, env, rebuilt_after_suspend, retry};
 use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain};
 
@@ -19,14 +19,15 @@ pub(crate) struct ConnectionString(Vec<(String, String)>);
 
 impl ConnectionString {
     /// Empty if the variable is not set.
-    pub fn from_env() -> Result<Self> {
-        let Some(text) = env(CONNECTION_STRING) else { return Ok(Self(Vec::new())) };
+    pub fn read(variables: Variables) -> Result<Self> {
+        let Some(text) = variables.get(CONNECTION_STRING) else { return Ok(Self(Vec::new())) };
         let pair = |part: &str| part.split_once('=').map(|(name, value)| (name.trim().into(), value.trim().into()));
         let pairs: Option<Vec<_>> = text.split(';').filter(|part| !part.trim().is_empty()).map(pair).collect();
         pairs.map(Self).filter(|parsed| parsed.get("AccountName").or(parsed.get("BlobEndpoint")).is_some()).ok_or_else(
             || {
                 refuse(format!(
-                    "{CONNECTION_STRING} must be Name=value pairs separated by \";\", with AccountName or BlobEndpoint"
+                    "{} must be Name=value pairs separated by \";\", with AccountName or BlobEndpoint",
+                    variables.name(CONNECTION_STRING)
                 ))
             },
         )
@@ -37,19 +38,24 @@ impl ConnectionString {
     }
 }
 
-pub(crate) fn provider(wire: &Wire, errors: Arc<Errors>) -> Result<AzureCredentialProvider> {
-    let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect(), errors);
-    let first = from_chain(wire)?;
+pub(crate) fn provider(variables: Variables, wire: &Wire, errors: Arc<Errors>) -> Result<AzureCredentialProvider> {
+    let files =
+        Files::new(variables.get("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect(), errors);
+    let first = from_chain(variables, wire)?;
     let wire = wire.clone();
-    let make = move || std::future::ready(from_chain(&wire)).boxed();
+    let make = move || std::future::ready(from_chain(variables, &wire)).boxed();
     Ok(files.watch(first, Box::new(make), Arc::default()))
 }
 
-fn from_chain(wire: &Wire) -> Result<AzureCredentialProvider> {
-    let connection = ConnectionString::from_env()?;
-    let mut builder = MicrosoftAzureBuilder::from_env();
+fn from_chain(variables: Variables, wire: &Wire) -> Result<AzureCredentialProvider> {
+    let connection = ConnectionString::read(variables)?;
+    let mut builder = variables.configure(MicrosoftAzureBuilder::new(), "AZURE_", MicrosoftAzureBuilder::with_config);
+    // The platform sets it for the whole machine.
+    if let Some(endpoint) = env("IDENTITY_ENDPOINT") {
+        builder = builder.with_msi_endpoint(endpoint);
+    }
     for (key, fallback) in [
-        (AzureConfigKey::AccessKey, env("AZURE_STORAGE_KEY").or(connection.get("AccountKey"))),
+        (AzureConfigKey::AccessKey, variables.get("AZURE_STORAGE_KEY").or(connection.get("AccountKey"))),
         (AzureConfigKey::SasKey, connection.get("SharedAccessSignature")),
     ] {
         if let Some(value) = builder.get_config_value(&key).or(fallback) {
@@ -60,7 +66,7 @@ fn from_chain(wire: &Wire) -> Result<AzureCredentialProvider> {
     if let Some(host) = builder.get_config_value(&AzureConfigKey::AuthorityHost) {
         builder = builder.with_authority_host(host.trim_end_matches('/'));
     }
-    check_usable(&builder)?;
+    check_usable(variables, &builder)?;
 
     // Only the credentials of this client are used.
     let builder = builder
@@ -76,7 +82,7 @@ fn from_chain(wire: &Wire) -> Result<AzureCredentialProvider> {
 }
 
 /// Rejects settings that would otherwise be dropped silently.
-fn check_usable(builder: &MicrosoftAzureBuilder) -> Result<()> {
+fn check_usable(variables: Variables, builder: &MicrosoftAzureBuilder) -> Result<()> {
     use AzureConfigKey::{
         AccessKey, AuthorityId, ClientId, ClientSecret, EncryptionKey, FederatedTokenFile, SasKey, Token,
     };
@@ -93,7 +99,7 @@ fn check_usable(builder: &MicrosoftAzureBuilder) -> Result<()> {
         (true, false) => Err(refuse(
             "AZURE_CLIENT_SECRET and AZURE_FEDERATED_TOKEN_FILE need both AZURE_CLIENT_ID and AZURE_TENANT_ID",
         )),
-        (false, _) if env("AZURE_CLIENT_CERTIFICATE_PATH").is_some() => {
+        (false, _) if variables.get("AZURE_CLIENT_CERTIFICATE_PATH").is_some() => {
             Err(refuse("AZURE_CLIENT_CERTIFICATE_PATH is not supported: use a client secret or a workload identity"))
         }
         _ => Ok(()),

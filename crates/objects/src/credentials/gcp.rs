@@ -12,7 +12,7 @@ use futures::FutureExt;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 
-use super::{Errors, Files, TrialSlot, env, rebuilt_after_suspend, retry};
+use super::{Errors, Files, TrialSlot, Variables, env, rebuilt_after_suspend, retry};
 use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain};
 
@@ -21,6 +21,7 @@ pub(crate) const STORAGE_SCOPE: &str = "https://www.googleapis.com/auth/devstora
 /// An `endpoint` without TLS is assumed to be an emulator, and never gets a real token. `object_store`'s own tokens cover
 /// every `scope`.
 pub async fn provider(
+    variables: Variables,
     endpoint: Option<&str>,
     scope: &'static str,
     wire: &Wire,
@@ -32,23 +33,28 @@ pub async fn provider(
     }
     // `object_store` also reads a key from the file that one of these names.
     let keys = ["SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
-    let keys = keys.into_iter().filter_map(env).map(PathBuf::from);
-    let files = Files::new(keys.chain(default_file().map(|(path, _)| path)).collect(), errors);
-    let first = from_chain(scope, wire)?;
+    let keys = keys.into_iter().filter_map(|name| variables.get(name)).map(PathBuf::from);
+    let files = Files::new(keys.chain(default_file(variables).map(|(path, _)| path)).collect(), errors);
+    let first = from_chain(variables, scope, wire)?;
     let wire = wire.clone();
-    let make = move || std::future::ready(from_chain(scope, &wire)).boxed();
+    let make = move || std::future::ready(from_chain(variables, scope, &wire)).boxed();
     Ok(files.watch(first, Box::new(make), trial))
 }
 
-fn from_chain(scope: &'static str, wire: &Wire) -> Result<GcpCredentialProvider> {
-    if let Some((path, kind)) = file_kind()?
+fn from_chain(variables: Variables, scope: &'static str, wire: &Wire) -> Result<GcpCredentialProvider> {
+    if let Some((path, kind)) = file_kind(variables)?
         && !matches!(kind.as_str(), "service_account" | "authorized_user")
     {
         return rebuilt_after_suspend(move || other_kind(&path, &kind, scope));
     }
     let wire = wire.clone();
     rebuilt_after_suspend(move || {
-        let built = GoogleCloudStorageBuilder::from_env()
+        let mut builder = GoogleCloudStorageBuilder::new();
+        if let Some(path) = variables.get("SERVICE_ACCOUNT") {
+            builder = builder.with_service_account_path(path);
+        }
+        let built = variables
+            .configure(builder, "GOOGLE_", GoogleCloudStorageBuilder::with_config)
             .with_bucket_name("unused")
             .with_retry(retry())
             .with_http_connector(wire.clone())
@@ -59,16 +65,16 @@ fn from_chain(scope: &'static str, wire: &Wire) -> Result<GcpCredentialProvider>
 }
 
 /// The path of the Application Default Credentials, and whether a variable names it.
-fn default_file() -> Option<(PathBuf, bool)> {
-    match env("GOOGLE_APPLICATION_CREDENTIALS") {
+fn default_file(variables: Variables) -> Option<(PathBuf, bool)> {
+    match variables.get("GOOGLE_APPLICATION_CREDENTIALS") {
         Some(path) => Some((PathBuf::from(path), true)),
         None => Some((PathBuf::from(env("HOME")?).join(".config/gcloud/application_default_credentials.json"), false)),
     }
 }
 
 /// The path and `type` field of the credentials file, if there is one.
-fn file_kind() -> Result<Option<(PathBuf, String)>> {
-    let Some((path, named)) = default_file() else { return Ok(None) };
+fn file_kind(variables: Variables) -> Result<Option<(PathBuf, String)>> {
+    let Some((path, named)) = default_file(variables) else { return Ok(None) };
     let refuse =
         |why: String| BucketError::refused("open", "", format_args!("Google credentials {}: {why}", path.display()));
     let text = match std::fs::read(&path) {
@@ -102,7 +108,7 @@ mod external {
     use std::sync::Arc;
 
     use async_trait::async_trait;
-    use google_cloud_auth::credentials::{AccessTokenCredentials, Builder};
+    use google_cloud_auth::credentials::{AccessTokenCredentials, external_account, impersonated};
     use http::uri::{Scheme, Uri};
     use hyper_util::client::proxy::matcher::Matcher;
     use object_store::CredentialProvider;
@@ -115,18 +121,19 @@ mod external {
 
     pub(super) fn provider(path: &Path, kind: &str, scope: &'static str) -> Result<GcpCredentialProvider> {
         let name = format!("Google credentials {} of type {kind:?}", path.display());
-        check_proxies(path, &name)?;
-        let bridge = Bridge { credentials: Mutex::new(None), name, scope };
+        // The file holds secrets, so no error quotes it.
+        let file: Value = serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+        check_proxies(&file, &name)?;
+        let bridge = Bridge { credentials: Mutex::new(None), file, name, scope };
         bridge.credentials()?;
         Ok(Arc::new(bridge))
     }
 
     /// The library has its own HTTP client, which would show tokens without TLS to a proxy, and cannot be told otherwise.
-    fn check_proxies(path: &Path, name: &str) -> Result<()> {
-        let file: Value = serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+    fn check_proxies(file: &Value, name: &str) -> Result<()> {
         let proxies = Matcher::from_system();
         let is_exposed = |url: &Uri| url.scheme() == Some(&Scheme::HTTP) && proxies.intercept(url).is_some();
-        let Some(url) = urls(&file).into_iter().find(is_exposed) else { return Ok(()) };
+        let Some(url) = urls(file).into_iter().find(is_exposed) else { return Ok(()) };
         let host = url.host().unwrap_or_default();
         let why = format!("{name}: tokens of {host} would pass the proxy without TLS: add {host} to NO_PROXY");
         Err(BucketError::refused("open", "", why))
@@ -145,11 +152,18 @@ mod external {
     }
 
     /// Caches no tokens, because the library caches and refreshes them.
-    #[derive(Debug)]
     struct Bridge {
         credentials: Mutex<Option<AccessTokenCredentials>>,
+        /// Holds secrets.
+        file: Value,
         name: String,
         scope: &'static str,
+    }
+
+    impl std::fmt::Debug for Bridge {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str(&self.name)
+        }
     }
 
     impl Bridge {
@@ -158,8 +172,21 @@ mod external {
             if let Some(credentials) = &*current {
                 return Ok(credentials.clone());
             }
-            let built = Builder::default().with_scopes([self.scope]).build_access_token_credentials();
-            let built = built.map_err(|e| BucketError::refused("open", "", format!("{}: {}", self.name, chain(&e))))?;
+            // The library's general builder would read the standard variable, also for a target.
+            let refuse = |why: &str| BucketError::refused("open", "", format!("{}: {why}", self.name));
+            let (file, scopes) = (self.file.clone(), [self.scope]);
+            let built = match self.file["type"].as_str() {
+                Some("external_account") => {
+                    external_account::Builder::new(file).with_scopes(scopes).build_access_token_credentials()
+                }
+                Some("impersonated_service_account") => {
+                    impersonated::Builder::new(file).with_scopes(scopes).build_access_token_credentials()
+                }
+                _ => {
+                    return Err(refuse("that type is not supported: use a service account key or an external account"));
+                }
+            };
+            let built = built.map_err(|e| refuse(&chain(&e)))?;
             Ok(current.insert(built).clone())
         }
     }

@@ -21,6 +21,7 @@ pub use self::keep::with_fallback;
 use self::reread::Files;
 pub(crate) use self::reread::{Provider, Trial, TrialSlot};
 use self::sleep::rebuilt_after_suspend;
+use crate::variables::Variables;
 
 /// Timeout of one call to a token or metadata service.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,5 +41,5 @@ fn retry() -> RetryConfig {
 
 /// An environment variable, unless it is unset or empty.
 pub fn env(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|v| !v.is_empty())
+    Variables::Standard.get(name)
 }

@@ -15,7 +15,9 @@ use crate::config::{BucketConfig, Provider};
 use crate::slow::SlowBucket;
 
 pub use cloud::{Wire, chain, dns_suffix};
-pub(crate) use cloud::{endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate};
+pub(crate) use cloud::{
+    check_target, endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate,
+};
 
 /// The slowest expected transfer rate, by which timeouts grow with the size of a transfer.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
@@ -70,7 +72,7 @@ pub async fn open(config: &BucketConfig) -> Result<Buckets> {
 
 /// Fails if [`open`] could not use the file with the store's CAs. It sends no request. Blocks.
 pub fn check_ca_bundle(config: &BucketConfig) -> Result<()> {
-    if config.provider == Provider::S3 { cloud::check_ca_bundle() } else { Ok(()) }
+    if config.provider == Provider::S3 { cloud::check_ca_bundle(config.variables) } else { Ok(()) }
 }
 
 /// Opens a bucket that will only be read. A directory must exist, and may be read-only or on a network file system.

@@ -17,4 +17,5 @@ mod restore;
 mod secrets;
 mod setup;
 mod stuck;
+mod targets;
 mod twins;

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
+use netsy_objects::Variables;
 use netsy_objects::credentials;
 use netsy_objects::dns_suffix;
 use netsy_objects::layout::KeyId;
@@ -55,7 +56,14 @@ impl AwsKms {
         let build = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
-            let found = credentials::aws::provider(&builder, &wire, Default::default(), Default::default()).await?;
+            let found = credentials::aws::provider(
+                Variables::Standard,
+                &builder,
+                &wire,
+                Default::default(),
+                Default::default(),
+            )
+            .await?;
             Ok::<_, Failure>(found.provider)
         };
         let own = own_credential(&credentials::env)?;

@@ -6,6 +6,7 @@ use crate::encryption::Wrapping;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use netsy_objects::Variables;
 use netsy_objects::credentials;
 use netsy_objects::layout::KeyId;
 use object_store::gcp::GcpCredential;
@@ -40,8 +41,14 @@ impl CloudKms {
         let endpoint = service::endpoint(ENDPOINT_VARIABLE, "https://cloudkms.googleapis.com".to_owned())?;
         let wire = service::client(&[])?;
         let build = async {
-            let provider =
-                credentials::gcp::provider(Some(&endpoint), SCOPE, &wire, Default::default(), Default::default());
+            let provider = credentials::gcp::provider(
+                Variables::Standard,
+                Some(&endpoint),
+                SCOPE,
+                &wire,
+                Default::default(),
+                Default::default(),
+            );
             provider.await.map_err(Failure::from)
         };
         let credential = self.identity.get(Box::pin(build)).await?;

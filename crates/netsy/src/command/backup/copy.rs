@@ -18,6 +18,7 @@ use std::time::Duration;
 #[derive(Args)]
 pub struct BackupArgs {
     /// An empty prefix or an earlier backup of this cluster, by URL, directory or cluster file.
+    /// Its own credentials and endpoint go in NETSY_TO_AWS_ACCESS_KEY_ID and so on.
     #[arg(long, value_name = "URL")]
     to: String,
     /// Delete restore points older than this, like 30d, or keep them forever. Stored in the backup for later runs.
@@ -74,7 +75,8 @@ fn parse_retention(text: &str) -> Result<Retention, RetentionError> {
 
 pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     let mut source = args.source.location()?;
-    let target = location::parse(&args.to)?;
+    let target = location::parse_target(&args.to)?;
+    location::check_target(&target.storage, Some(&source))?;
 
     // Wherever a wrapping key is configured, the backup must not be plaintext.
     source.keys.add(&target.keys);

@@ -41,6 +41,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "SOURCE")]
     from: String,
     /// The empty bucket to fill, by URL, directory or cluster file, in place of --config.
+    /// Its own credentials and endpoint go in NETSY_TO_AWS_ACCESS_KEY_ID and so on.
     #[arg(long, value_name = "URL")]
     to: Option<PathBuf>,
     #[command(flatten)]
@@ -98,6 +99,10 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     }
     if let Origin::Bucket(source) = &mut origin {
         source.keys.add(&target.keys);
+        location::check_target(&target.storage, Some(source))?;
+    } else {
+        // Without --to, the environment is the target's own.
+        location::check_target(&target.storage, args.to.is_none().then_some(&target))?;
     }
     if args.decrypt {
         target.keys = KeySettings::default();

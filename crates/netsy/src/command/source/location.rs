@@ -5,11 +5,11 @@ use crate::command::etcd;
 use crate::config::sources::{CLUSTER_ID, Overlap, Sources};
 use crate::config::{self, ClusterConfig, document};
 use crate::{input, logs};
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use netsy_backup::Timeline;
 use netsy_bucket::encryption::{KeySettings, KeyedBucket};
-use netsy_objects::{BucketConfig, layout};
+use netsy_objects::{BucketConfig, Variables, layout};
 use netsy_runtime::progress::Progress;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ pub struct BucketArgs {
 
 /// A bucket, and the wrapping keys for its objects.
 pub struct Location {
-    storage: BucketConfig,
+    pub storage: BucketConfig,
     pub keys: KeySettings,
 }
 
@@ -46,9 +46,11 @@ impl Location {
         Self { storage, keys }
     }
 
-    /// All directories count as one bucket.
+    /// All directories count as one bucket. A target with its own variables may be on another store.
     pub fn is_in_bucket_of(&self, member: &ClusterConfig) -> bool {
-        self.storage.provider == member.storage.provider && self.storage.bucket == member.storage.bucket
+        self.storage.variables == member.storage.variables
+            && self.storage.provider == member.storage.provider
+            && self.storage.bucket == member.storage.bucket
     }
 
     /// Adds what a URL cannot carry: the endpoint and the wrapping keys of a `member` that uses the same bucket.
@@ -100,6 +102,26 @@ impl Location {
     }
 }
 
+/// Fails if the `target` would be sent credentials that are meant for another store. Without a `source` bucket, the
+/// standard variables are those of the bucket that the environment names, if it names one.
+pub fn check_target(target: &BucketConfig, source: Option<&Location>) -> anyhow::Result<()> {
+    let source = match source {
+        Some(source) => Some(source.storage.clone()),
+        None => environment_bucket(),
+    };
+    target.check_target(source.as_ref()).map_err(|error| anyhow!(error.reason))
+}
+
+/// A cluster file that cannot be loaded names none.
+fn environment_bucket() -> Option<BucketConfig> {
+    let (sources, overlap) = environment(None).ok()?;
+    if let Some(member) = member_config(&sources, overlap).ok()? {
+        return Some(member.storage);
+    }
+    let url = sources.cluster_file.as_deref().and_then(as_url).or(sources.storage_url.as_deref())?;
+    Some(parse(url).ok()?.storage)
+}
+
 pub fn has_dev_store() -> bool {
     Path::new(DEV_STORE).join(layout::CLUSTER).exists()
 }
@@ -137,7 +159,7 @@ impl BucketArgs {
                     logs::config_warnings(&loaded.warnings);
                     Ok(Location { keys: loaded.config.encryption, storage: loaded.config.storage })
                 }
-                None => cluster_file(&sources.cluster_file.unwrap_or_default()),
+                None => cluster_file(&sources.cluster_file.unwrap_or_default(), Variables::Standard),
             },
         }
     }
@@ -186,8 +208,9 @@ fn with_member_settings(named: Location, member: ClusterConfig) -> Location {
 }
 
 /// Must not be called within a runtime.
-fn cluster_file(path: &Path) -> anyhow::Result<Location> {
-    let loaded = load_with_default_id(path, CLUSTER_ID)?;
+fn cluster_file(path: &Path, variables: Variables) -> anyhow::Result<Location> {
+    let mut loaded = load_with_default_id(path, CLUSTER_ID)?;
+    loaded.use_variables(variables);
     Ok(Location { keys: loaded.config.encryption.clone(), storage: prepared(loaded)?.storage })
 }
 
@@ -221,12 +244,21 @@ pub fn local_path(location: &str) -> Option<&Path> {
 
 /// For a URL, the endpoint, region and credentials come from the provider's variables.
 pub fn parse(location: &str) -> anyhow::Result<Location> {
+    parse_with(location, Variables::Standard)
+}
+
+/// Like [`parse`], for the bucket that a command copies into, which may have its own variables.
+pub fn parse_target(location: &str) -> anyhow::Result<Location> {
+    parse_with(location, Variables::of_target())
+}
+
+fn parse_with(location: &str, variables: Variables) -> anyhow::Result<Location> {
     let location = input::trim(location);
     input::refuse_comment("the location", location)?;
 
     match local_path(location) {
         Some(path) if path.as_os_str().is_empty() => bail!("the location is empty: {FORMS}"),
-        Some(path) if path.is_file() => return cluster_file(path),
+        Some(path) if path.is_file() => return cluster_file(path, variables),
         Some(path) => {
             // A backup would otherwise succeed, into a new local directory.
             let lower = location.to_ascii_lowercase();
@@ -251,6 +283,7 @@ pub fn parse(location: &str) -> anyhow::Result<Location> {
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     ensure!(!bucket.is_empty(), "{location:?} names no bucket: {FORMS}");
     Location::of(BucketConfig {
+        variables,
         bucket: bucket.into(),
         key_prefix: prefix.trim_matches('/').into(),
         ..BucketConfig::new(provider)

@@ -24,7 +24,7 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     if class != STANDARD {
         warn_of_class(class);
     }
-    let endpoint = config.endpoint.clone().or_else(emulator);
+    let endpoint = endpoint(config);
     let prefix = prefix_of(config)?;
 
     let wire = Wire::to_services(None)?;
@@ -36,7 +36,8 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
 
     let errors = &metrics.credential_errors;
     let scope = credentials::gcp::STORAGE_SCOPE;
-    let credentials = credentials::gcp::provider(endpoint.as_deref(), scope, &wire, slot, errors.clone()).await?;
+    let credentials =
+        credentials::gcp::provider(config.variables, endpoint.as_deref(), scope, &wire, slot, errors.clone()).await?;
     let credentials = credentials::with_fallback(credentials, errors.clone());
 
     let headers = object_headers(config)?;
@@ -60,16 +61,16 @@ pub(super) fn validate(config: &BucketConfig) -> Result<()> {
             "storage.class {class:?} is not one of \"STANDARD\", \"NEARLINE\", \"COLDLINE\", \"ARCHIVE\""
         )));
     }
-    if let Some(endpoint) = config.endpoint.clone().or_else(emulator) {
+    if let Some(endpoint) = endpoint(config) {
         check_endpoint(&endpoint, config.allow_http || config.endpoint.is_none())?;
     }
     object_headers(config).map(drop)
 }
 
-/// The emulator's endpoint, from the variable that Google's libraries use. Its value may lack a scheme.
-fn emulator() -> Option<String> {
-    let host = std::env::var("STORAGE_EMULATOR_HOST").ok().filter(|v| !v.is_empty())?;
-    Some(if host.contains("://") { host } else { format!("http://{host}") })
+/// `storage.endpoint`, or else the emulator in the variable that Google's libraries use, whose value may lack a scheme.
+pub(super) fn endpoint(config: &BucketConfig) -> Option<String> {
+    let with_scheme = |host: String| if host.contains("://") { host } else { format!("http://{host}") };
+    config.endpoint.clone().or_else(|| config.variables.get("STORAGE_EMULATOR_HOST").map(with_scheme))
 }
 
 /// A builder without retry limits or credentials.

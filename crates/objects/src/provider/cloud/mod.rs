@@ -14,6 +14,7 @@ mod partition;
 mod proxy;
 mod s3;
 mod symptom;
+mod target;
 mod trust;
 mod upload;
 mod wire;
@@ -51,6 +52,7 @@ pub(crate) use self::errors::{is_denied, is_not_implemented, is_silence, is_thro
 pub(crate) use self::gcs::open as open_gcs;
 pub use self::partition::dns_suffix;
 pub(crate) use self::s3::{check_ca_bundle, endpoint_note, open as open_s3};
+pub(crate) use self::target::check_target;
 pub(crate) use self::wire::is_list_query;
 pub use self::wire::{Wire, chain};
 

@@ -17,7 +17,8 @@ use super::{
 use crate::bucket::{BucketError, Result};
 use crate::calls::BucketMetrics;
 use crate::config::{BucketConfig, Encryption};
-use crate::credentials::{self, env};
+use crate::credentials;
+use crate::variables::Variables;
 
 /// The AWS tools' variable for a file of additional trusted certificates.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
@@ -27,7 +28,7 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     if let Some(class @ "STANDARD_IA") = setup.class.as_deref() {
         warn_of_class(class);
     }
-    setup.extra_roots = extra_roots()?;
+    setup.extra_roots = extra_roots(config.variables)?;
     if let Some(warning) = endpoint_note(config) {
         tracing::warn!(event = "config_warning", "{warning}");
     }
@@ -35,7 +36,9 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     let wire = Wire::to_services(setup.extra_roots.as_deref())?;
     let slot = credentials::TrialSlot::default();
     let errors = &metrics.credential_errors;
-    let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone(), errors.clone()).await?;
+    let found =
+        credentials::aws::provider(config.variables, &setup.plain_builder(), &wire, slot.clone(), errors.clone())
+            .await?;
     setup.region = setup.region.or(found.region);
     setup.check_partition()?;
     let provider = credentials::with_fallback(found.provider, errors.clone());
@@ -63,16 +66,21 @@ pub(super) fn validate(config: &BucketConfig) -> Result<()> {
     Setup::new(config)?.check_partition()
 }
 
+pub(super) fn endpoint(config: &BucketConfig) -> Result<Option<String>> {
+    Ok(Setup::new(config)?.endpoint)
+}
+
 fn configured_endpoint(config: &BucketConfig) -> Option<String> {
-    config
-        .endpoint
-        .clone()
-        .or_else(|| ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(env))
+    config.endpoint.clone().or_else(|| {
+        ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
+            .into_iter()
+            .find_map(|name| config.variables.get(name))
+    })
 }
 
 /// Keys in the environment may be for another store than the profile's, and a cluster may already exist there.
-fn uses_profile() -> bool {
-    env("AWS_ACCESS_KEY_ID").is_none()
+fn uses_profile(config: &BucketConfig) -> bool {
+    config.variables.get("AWS_ACCESS_KEY_ID").is_none()
 }
 
 /// What becomes of the endpoint in an AWS profile, unless a setting or a variable names one.
@@ -81,8 +89,9 @@ pub(crate) fn endpoint_note(config: &BucketConfig) -> Option<String> {
         return None;
     }
     // One with a password is refused, and must not be quoted.
-    let endpoint = credentials::aws::profile_endpoint().ok()?.filter(|endpoint| !endpoint.contains('@'))?;
-    Some(if uses_profile() {
+    let endpoint =
+        credentials::aws::profile_endpoint(config.variables).ok()?.filter(|endpoint| !endpoint.contains('@'))?;
+    Some(if uses_profile(config) {
         format!(
             "the store is at {endpoint}, by the AWS profile's endpoint_url: set storage.endpoint, so that all nodes agree"
         )
@@ -95,16 +104,16 @@ pub(crate) fn endpoint_note(config: &BucketConfig) -> Option<String> {
 }
 
 /// Fails if [`open`] would fail because of the file that `AWS_CA_BUNDLE` names.
-pub(crate) fn check_ca_bundle() -> Result<()> {
-    let Some(roots) = extra_roots()? else { return Ok(()) };
+pub(crate) fn check_ca_bundle(variables: Variables) -> Result<()> {
+    let Some(roots) = extra_roots(variables)? else { return Ok(()) };
     Wire::to_services(Some(&roots)).map(drop)
 }
 
-fn extra_roots() -> Result<Option<Vec<u8>>> {
-    let Some(path) = env(CA_BUNDLE) else { return Ok(None) };
+fn extra_roots(variables: Variables) -> Result<Option<Vec<u8>>> {
+    let Some(path) = variables.get(CA_BUNDLE) else { return Ok(None) };
     std::fs::read(&path)
         .map(Some)
-        .map_err(|e| invalid(format!("{CA_BUNDLE} names {path:?}, which cannot be read: {e}")))
+        .map_err(|e| invalid(format!("{} names {path:?}, which cannot be read: {e}", variables.name(CA_BUNDLE))))
 }
 
 #[derive(Clone)]
@@ -124,13 +133,14 @@ struct Setup<'a> {
 impl<'a> Setup<'a> {
     fn new(config: &'a BucketConfig) -> Result<Setup<'a>> {
         require_bucket(config)?;
+        let env = |name| config.variables.get(name);
 
         let allow_http = config.allow_http || env("AWS_ALLOW_HTTP").is_some_and(|v| v == "true" || v == "1");
         let mut endpoint = configured_endpoint(config);
         if let Some(endpoint) = &endpoint {
             check_endpoint(endpoint, allow_http)?;
-        } else if uses_profile()
-            && let Some(of_profile) = credentials::aws::profile_endpoint()?
+        } else if uses_profile(config)
+            && let Some(of_profile) = credentials::aws::profile_endpoint(config.variables)?
         {
             check_endpoint_of("the AWS profile's endpoint_url", &of_profile, allow_http)?;
             endpoint = Some(of_profile);
@@ -218,7 +228,10 @@ impl<'a> Setup<'a> {
     /// `AWS_ENDPOINT_URL_S3`, if `storage.endpoint` names another store.
     fn conflicting_endpoint(&self) -> Option<String> {
         let configured = self.config.endpoint.as_ref()?.trim_end_matches('/');
-        env(endpoint_conflict::VARIABLE).filter(|variable| variable.trim_end_matches('/') != configured)
+        self.config
+            .variables
+            .get(endpoint_conflict::VARIABLE)
+            .filter(|variable| variable.trim_end_matches('/') != configured)
     }
 
     fn wire_for(&self, timeout: std::time::Duration) -> Result<Wire> {
@@ -227,7 +240,10 @@ impl<'a> Setup<'a> {
 
     /// A builder without retry limits or credentials.
     fn plain_builder(&self) -> AmazonS3Builder {
-        let mut builder = AmazonS3Builder::from_env()
+        let mut builder = self
+            .config
+            .variables
+            .configure(AmazonS3Builder::new(), "AWS_", AmazonS3Builder::with_config)
             .with_bucket_name(&self.config.bucket)
             .with_allow_http(self.allow_http)
             .with_virtual_hosted_style_request(!self.path_style)
@@ -240,12 +256,12 @@ impl<'a> Setup<'a> {
             builder = builder.with_region(region);
         }
         if let Some(endpoint) = self.endpoint.clone().or_else(|| self.partition_endpoint()) {
-            // This key takes precedence over every endpoint that `from_env` read.
+            // This key takes precedence over every endpoint in the variables.
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, self.bucket_endpoint(&endpoint));
         }
 
         // Object Lock requires a checksum header, and the signature needs this digest anyway. Other stores may reject it.
-        if self.is_amazon() && env("AWS_CHECKSUM_ALGORITHM").is_none() {
+        if self.is_amazon() && self.config.variables.get("AWS_CHECKSUM_ALGORITHM").is_none() {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
 
@@ -261,7 +277,14 @@ impl<'a> Setup<'a> {
     fn bucket_endpoint(&self, endpoint: &str) -> String {
         match endpoint.split_once("://") {
             // This variable is taken as it is, and may be a host name of the bucket itself.
-            _ if env(endpoint_conflict::VARIABLE).is_some_and(|variable| variable == endpoint) => endpoint.to_string(),
+            _ if self
+                .config
+                .variables
+                .get(endpoint_conflict::VARIABLE)
+                .is_some_and(|variable| variable == endpoint) =>
+            {
+                endpoint.to_string()
+            }
             Some((scheme, host)) if !self.path_style && !host.starts_with(&format!("{}.", self.config.bucket)) => {
                 format!("{scheme}://{}.{host}", self.config.bucket)
             }

@@ -6,7 +6,6 @@ use super::super::{check_endpoint, invalid};
 use crate::bucket::Result;
 use crate::config::BucketConfig;
 use crate::credentials::azure::ConnectionString;
-use crate::credentials::env;
 
 #[derive(Debug, Clone)]
 pub(super) struct Account {
@@ -18,7 +17,8 @@ pub(super) struct Account {
 impl Account {
     /// `None` if nothing names an account.
     pub fn resolve(config: &BucketConfig) -> Result<Option<Account>> {
-        let connection = ConnectionString::from_env()?;
+        let env = |name| config.variables.get(name);
+        let connection = ConnectionString::read(config.variables)?;
         let name = env("AZURE_STORAGE_ACCOUNT_NAME")
             .or_else(|| env("AZURE_STORAGE_ACCOUNT"))
             .or(connection.get("AccountName"));

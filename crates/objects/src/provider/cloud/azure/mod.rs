@@ -23,13 +23,13 @@ use crate::credentials;
 pub(crate) fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Result<Pair> {
     validate(config)?;
     let account = Account::resolve(config)?.ok_or_else(|| {
-        invalid(
-            "storage.endpoint is missing: set it to https://ACCOUNT.blob.core.windows.net, or set \
-             AZURE_STORAGE_ACCOUNT_NAME",
-        )
+        let variable = config.variables.name("AZURE_STORAGE_ACCOUNT_NAME");
+        invalid(format!(
+            "storage.endpoint is missing: set it to https://ACCOUNT.blob.core.windows.net, or set {variable}"
+        ))
     })?;
     let errors = &metrics.credential_errors;
-    let provider = credentials::azure::provider(&Wire::to_services(None)?, errors.clone())?;
+    let provider = credentials::azure::provider(config.variables, &Wire::to_services(None)?, errors.clone())?;
     let credentials = credentials::with_fallback(provider, errors.clone());
     let budget = Arc::new(RetryBudget::default());
     let open = |limits: Limits| {
@@ -43,6 +43,10 @@ pub(crate) fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Resul
         bucket(config, limits, client)
     };
     Ok((Arc::new(open(Limits::data(config))?), Arc::new(open(Limits::control(config))?)))
+}
+
+pub(super) fn endpoint(config: &BucketConfig) -> Result<Option<String>> {
+    Ok(Account::resolve(config)?.map(|account| account.url))
 }
 
 /// The account may be missing: a file is often checked outside the nodes' environment.
