@@ -30,7 +30,6 @@ var refused = []struct{ set, why string }{
 	{"config.storage.bucket_name=", "config.storage.bucket_name is empty"},
 	{"config.storage.encryption_keys={netsy.key}", "/config/storage/encryption_keys/0"},
 	{"config.storage.encryption_keys={file:/etc/netsy/keys/netsy.key}", "set encryption.keySecret"},
-	{"config.storage.encryption_required=true", "needs a wrapping key"},
 	{"encryption.keySecret=netsy-keys", "has no effect alone"},
 	{"backup.storage.bucket=b", "'bucket'"},
 	{"backup.storage.provider=file", "/backup/storage/provider"},

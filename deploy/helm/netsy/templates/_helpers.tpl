@@ -64,9 +64,9 @@ backup would go to the provider's public service. */ -}}
 {{- $source := .Values.config.storage -}}
 {{- $target := .Values.backup.storage -}}
 {{- $_ := required "backup.storage.bucket_name is empty: set the bucket that the backup goes to" $target.bucket_name -}}
-{{- $storage := pick $source "provider" "encryption_keys" "encryption_required" -}}
+{{- $storage := pick $source "provider" "encryption_keys" -}}
 {{- if and (eq ($target.provider | default $source.provider) $source.provider) (eq ($target.endpoint | default $source.endpoint | toString) (toString $source.endpoint)) -}}
-{{- $storage = pick $source "provider" "encryption_keys" "encryption_required" "endpoint" "region" "path_style" "allow_http" -}}
+{{- $storage = pick $source "provider" "encryption_keys" "endpoint" "region" "path_style" "allow_http" -}}
 {{- if and (eq $target.bucket_name $source.bucket_name) (eq (trimAll "/" ($target.key_prefix | default "")) (trimAll "/" ($source.key_prefix | default ""))) -}}
 {{- fail "backup.storage names the cluster's own location: choose another bucket_name" -}}
 {{- end -}}
@@ -96,9 +96,6 @@ backup would go to the provider's public service. */ -}}
 {{- end -}}
 {{- if and $secret (not $usesSecret) -}}
 {{- fail "encryption.keySecret has no effect alone: add file:/etc/netsy/keys/NAME to config.storage.encryption_keys" -}}
-{{- end -}}
-{{- if and $storage.encryption_required (not $storage.encryption_keys) -}}
-{{- fail "config.storage.encryption_required needs a wrapping key: set config.storage.encryption_keys" -}}
 {{- end -}}
 {{- end -}}
 
