@@ -157,11 +157,7 @@ pub struct SetDataKeyRequest {
     pub key_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SetDataKeyResponse {
-    /// The bucket may still hold unencrypted content.
-    #[prost(bool, tag = "1")]
-    pub plaintext_remains: bool,
-}
+pub struct SetDataKeyResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeRequest {
     #[prost(string, tag = "1")]

@@ -88,8 +88,7 @@ pub(crate) async fn set_data_key(
 ) -> Result<Body, Status> {
     let key = request.key_id.parse().map_err(|why| Status::new(Code::InvalidArgument, format!("netsy: {why}")))?;
     until(cx.deadline, change_is_late, service.node.set_data_key(key)).await?.map_err(declined)?;
-    let plaintext_remains = service.node.encryption().is_none_or(|state| state.plaintext_remains);
-    Ok(Body::of(&wire::SetDataKeyResponse { plaintext_remains }))
+    Ok(Body::of(&wire::SetDataKeyResponse {}))
 }
 
 /// Moves the cluster to a claimed bucket (R31). Without a claim, only checks that it could move.

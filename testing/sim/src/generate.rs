@@ -151,7 +151,7 @@ impl Scenario {
     }
 
     fn encrypt(&mut self, rng: &mut Rng) {
-        self.encryption = if rng.chance(500) { Encryption::FromStart } else { Encryption::AfterRotation };
+        self.encryption = if rng.chance(500) { Encryption::FromStart } else { Encryption::AfterRestarts };
         let mut at = 0;
         while at < self.calm_at + EXTENSION_MAX {
             at += rng.range(500, 6_000);

@@ -230,7 +230,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
     }
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
     let has_cluster = world.store.lock().objects.contains_key(netsy_objects::layout::CLUSTER);
-    let lacks_key = world.scenario.encryption == Encryption::AfterRotation && !has_cluster;
+    let lacks_key = world.scenario.encryption == Encryption::AfterRestarts && !has_cluster;
     process.state.lock().lacks_key = lacks_key;
     if world.scenario.encryption != Encryption::Off && !lacks_key {
         settings.keys = key_service::settings(world);

@@ -31,7 +31,7 @@ pub enum Encryption {
     Off,
     FromStart,
     /// The cluster is created without encryption, and processes that start later have the wrapping key.
-    AfterRotation,
+    AfterRestarts,
 }
 
 /// What the bucket loses.

@@ -8,7 +8,7 @@ const END: u64 = 30_000;
 
 fn clean(encryption: Encryption, faults: &[(u64, Fault)], change: impl FnOnce(&mut Scenario)) -> RunResult {
     let mut scenario = Scenario { encryption, ..Scenario::scripted(3, 3, -1, END, faults) };
-    if encryption == Encryption::AfterRotation {
+    if encryption == Encryption::AfterRestarts {
         // The restarts configure the wrapping key.
         scenario.faults.extend(
             (0..3).map(|node| (2_000 + 700 * node as u64, Fault::Crash { node, down: 100, disk: DiskFate::Kept })),
@@ -29,7 +29,7 @@ fn keys_rotate_during_retries_merges_and_snapshots() {
     let weather = [(4_000, Fault::Weather(unreliable)), (20_000, Fault::Weather(Weather::FAIR))];
     let faults: Vec<_> = weather.into_iter().chain(rotations).collect();
     for elections in Elections::ALL {
-        let result = clean(Encryption::AfterRotation, &faults, |scenario| {
+        let result = clean(Encryption::AfterRestarts, &faults, |scenario| {
             (scenario.elections, scenario.upkeep.small_limits) = (elections, true);
         });
         for event in ["data_key_changed", "segment written", "snapshot_written"] {
@@ -39,8 +39,8 @@ fn keys_rotate_during_retries_merges_and_snapshots() {
 }
 
 #[test]
-fn plaintext_leaves_the_bucket_after_the_first_rotation() {
-    assert_eq!(clean(Encryption::AfterRotation, &[(8_000, Fault::RotateKey)], |_| {}).count("plaintext_gone"), 1);
+fn plaintext_leaves_the_bucket_after_a_conversion_and_a_rotation() {
+    assert_eq!(clean(Encryption::AfterRestarts, &[(8_000, Fault::RotateKey)], |_| {}).count("plaintext_gone"), 1);
 }
 
 #[test]

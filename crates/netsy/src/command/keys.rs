@@ -170,11 +170,16 @@ async fn current_key(bucket: &dyn Bucket) -> anyhow::Result<Option<Option<KeyId>
 
 fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     let location = args.wrap.location()?;
-    let (key, done) = progress::run(async |progress| {
+    let key = progress::run(async |progress| {
         let bucket = location.open_in_use().await?;
         let Some(previous) = current_key(&*bucket).await? else {
             bail!("{} is a backup or an unfinished restore: name the running cluster's bucket", bucket.describe())
         };
+        ensure!(
+            previous.is_some(),
+            "the cluster in {} does not encrypt, so it has no data key to rotate: restart every node with the same wrapping key",
+            bucket.describe()
+        );
         // Leaves no unused key behind if the cluster is unreachable.
         drop(args.node.connect().await?);
 
@@ -182,15 +187,14 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         let key =
             retried(&*bucket, || manage::create(bucket.plain(), &location.keys, previous, args.wrap.others())).await?;
         let request = SetDataKeyRequest { key_id: key.id.to_string() };
-        let done = args.node.call_async::<SetDataKeyResponse>("SetDataKey", &request).await;
-        Ok((key, done?))
+        args.node.call_async::<SetDataKeyResponse>("SetDataKey", &request).await?;
+        Ok(key)
     })?;
 
-    let earlier =
-        if done.plaintext_remains { "Plaintext" } else { "After one more snapshot, objects under earlier keys" };
     say(&format!(
         "New objects are encrypted with data key {}, wrapped by {}.\n\
-         {earlier} will leave the bucket after snapshot.retention; `netsy keys list` shows what remains.\n",
+         After one more snapshot, objects under earlier keys will leave the bucket after snapshot.retention; \
+         `netsy keys list` shows what remains.\n",
         key.id,
         key.wrapped_by().join(" and ")
     ))

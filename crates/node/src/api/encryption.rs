@@ -26,12 +26,13 @@ impl Node {
         self.0.registry.store.encryption()
     }
 
-    /// Makes the cluster write with a data key that is in the bucket, once every node has unwrapped it. Only the Primary can.
+    /// Replaces the cluster's data key by another in the bucket, once every node has unwrapped that. Only the Primary can.
     pub async fn set_data_key(&self, key: KeyId) -> Result<(), ChangeError> {
-        let with_key = |state: Option<EncryptionState>| {
-            Some(EncryptionState { key, plaintext_remains: state.is_none_or(|state| state.plaintext_remains) })
-        };
-        self.switch_to(key, with_key).await
+        if self.encryption().is_none() {
+            let reason = "the cluster has no data key to replace: restart every node with the same wrapping key";
+            return Err(ChangeError::Declined(reason.to_owned()));
+        }
+        self.switch_to(key, |state| Some(EncryptionState { key, ..state? })).await
     }
 
     /// Until the cluster encrypts, the Primary turns encryption on as soon as every member has a wrapping key.
@@ -70,7 +71,7 @@ impl Node {
         };
         *stored_key = Some(key);
 
-        // An operator's rotation may have come first.
+        // Another Primary may have come first.
         let first = |state: Option<EncryptionState>| {
             state.is_none().then_some(EncryptionState { key, plaintext_remains: true })
         };

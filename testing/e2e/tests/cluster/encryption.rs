@@ -220,7 +220,7 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
     nodes.node(1).client().await.put(MARKER, MARKER).await;
     retry(60, async || files_with_marker(&nodes.store()).pop().ok_or("no plaintext".to_owned())).await;
     for number in 1..=3 {
-        assert!(rotate(&nodes, &key).unwrap_err().contains(&format!("node n{number}: data key")));
+        assert!(rotate(&nodes, &key).unwrap_err().contains("has no data key to rotate"));
         assert!(encryption(&nodes, 1).is_null());
         nodes.node(number).stop().await;
         configure(&mut nodes, number, &key);
