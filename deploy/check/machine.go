@@ -217,7 +217,7 @@ until test "$(systemctl show --property=NRestarts --value netsy)" = 1; do sleep 
 ready
 systemctl stop netsy
 test "$(systemctl show --property=Result --value netsy)" = success
-journalctl --unit=netsy | grep --quiet event=drain_store_kept
+journalctl --unit=netsy | grep --quiet event=drain_disk_needed
 `)
 }
 

@@ -70,7 +70,7 @@ pub const RARE: &[&str] = &[
     "clone refused",
     "swapped disk refused",
     "older disk replaced",
-    "drain_vote_kept",
+    "drain_disk_needed",
     // Mistakes with whole machines (R23 to R25).
     "prefix_in_use",
     "second installation refused",

@@ -223,7 +223,7 @@ fn a_node_with_another_term_of_the_same_number_reports_its_writes_as_lost() {
 fn a_restart_is_no_change_of_the_voters() {
     let stops: Vec<_> = (0..3).map(|node| (AT + 3_000 * node as u64, Fault::Stop { node, down: 200 })).collect();
     let (calm, restarted) = (clean(scenario(3, &[])), clean(scenario(3, &stops)));
-    assert_eq!((restarted.count("drain_vote_kept"), restarted.count("drain_incomplete")), (3, 0));
+    assert_eq!((restarted.count("drain_disk_needed"), restarted.count("drain_incomplete")), (3, 0));
     assert_eq!(restarted.count("delegation_ended"), calm.count("delegation_ended"));
 }
 
@@ -238,7 +238,7 @@ fn the_last_member_serves_and_empty_disks_resume_after_it() {
         let scenario = Scenario { think_time_max: 50, ..scenario(nodes, &stops.chain(wipes).collect::<Vec<_>>()) };
         let result = clean(scenario.clone());
         assert!(writes_between(&result, last - 1_500, last) && !result.halted, "{nodes} nodes");
-        assert_eq!((result.count("drain_vote_kept"), result.count("drain_incomplete")), (nodes as u64 / 2, 0));
+        assert_eq!((result.count("drain_disk_needed"), result.count("drain_incomplete")), (nodes as u64 / 2, 0));
         assert!(run(scenario, Some(Mutant::RestsWithoutQuorum), false).halted);
     }
 }

@@ -64,7 +64,10 @@ async fn a_store_in_the_data_directory_gets_no_all_clear() {
     assert!(refusal.contains("inside the data directory"), "{refusal}");
     server.stop().await;
     let log = server.whole_log();
-    assert!(log.contains("drain_store_kept") && !log.contains("drain_done"), "{log}");
+    assert!(
+        log.contains("drain_disk_needed") && log.contains("the store is inside it") && !log.contains("drain_done"),
+        "{log}"
+    );
 }
 
 #[tokio::test]

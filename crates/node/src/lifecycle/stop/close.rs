@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 /// The result of [`Node::close`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// The node has stopped, and the cluster no longer needs it.
+    /// The node has stopped with nothing left undone.
     Stopped,
     /// The node has stopped with this work undone. Keep its data directory.
     Incomplete(String),
@@ -96,20 +96,22 @@ impl Node {
             return Exit::Incomplete(undone.to_string());
         }
 
-        // The bucket can be a local directory, which deleting the data directory would then destroy.
-        if self.is_bucket_in_data_dir() {
-            tracing::info!(event = "drain_store_kept", "stopped: the store is inside the data directory, so keep that");
-            return Exit::Stopped;
-        }
-
-        if self.0.driver.stops_as_voter() {
-            tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
+        if let Some(reason) = self.why_disk_is_needed() {
+            tracing::info!(event = "drain_disk_needed", reason, "stopped: keep the data directory");
             return Exit::Stopped;
         }
 
         let what = if has_peers { "the cluster no longer needs this node" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
+    }
+
+    fn why_disk_is_needed(&self) -> Option<&'static str> {
+        if self.is_bucket_in_data_dir() {
+            Some("the store is inside it")
+        } else {
+            self.0.driver.stops_as_voter().then_some("this node keeps its vote")
+        }
     }
 
     // `close` is generic, so every caller compiles it. Its steps are boxed here, so that they are compiled once.

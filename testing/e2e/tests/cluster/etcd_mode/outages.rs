@@ -161,7 +161,7 @@ async fn a_member_that_gave_up_its_vote_before_an_outage_is_not_ready() {
     let primary = cluster.primary().await;
     let (other, replica) = ((primary + 1) % 3, (primary + 2) % 3);
     // Only the stop that costs the quorum changes the voters.
-    for (at, event) in [(other, "drain_vote_kept"), (replica, "drain_done")] {
+    for (at, event) in [(other, "drain_disk_needed"), (replica, "drain_done")] {
         cluster.members.servers[at].stop().await;
         await_log(&mut cluster.members.servers[at], event).await;
     }
