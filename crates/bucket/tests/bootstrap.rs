@@ -5,11 +5,11 @@ use netsy_bucket::encryption::KeyedBucket;
 
 use bytes::Bytes;
 use netsy_api::file::FileHeader;
-use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Revision, UnixMillis};
+use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
-use netsy_bucket::format::crc;
-use netsy_bucket::log::ObjectLog;
-use netsy_bucket::snapshot::bootstrap::{self, InitialData, LogStart, begin};
+use netsy_bucket::format::{ChunkMeta, crc};
+use netsy_bucket::log::{NewChunk, ObjectLog};
+use netsy_bucket::snapshot::bootstrap::{InitialData, LogStart, begin};
 use netsy_objects::calls::ObjectKind;
 use netsy_objects::{BucketConfig, layout};
 use prost::Message;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use support::*;
 
-/// The output of `netsy export` for one key.
+/// What `netsy export` of release 0.5.0 wrote for one key.
 fn file(value: &'static str) -> Bytes {
     made_at(1, value)
 }
@@ -30,14 +30,21 @@ fn made_at(time: i64, value: &'static str) -> Bytes {
         version: 1,
         lease: LeaseId(0),
     };
-    let entry = Entry {
-        index: LogIndex(1),
-        term: bootstrap::TERM,
-        time: UnixMillis(1),
-        revision: Revision(70),
-        mutations: vec![put],
+    let entry =
+        Entry { index: LogIndex(1), term: Term(1), time: UnixMillis(1), revision: Revision(70), mutations: vec![put] };
+    let meta = ChunkMeta {
+        cluster_id: "bootstrap".to_owned(),
+        node_id: NodeId::new("bootstrap").expect("a name"),
+        session: Session(0),
+        seq: ChunkSeq(1),
+        term: Term(1),
+        first_index: LogIndex(1),
+        last_index: LogIndex(0),
+        first_position: Position(1),
+        last_position: Position(0),
+        created_at: UnixMillis(time),
     };
-    bootstrap::encode(&[Arc::new(entry)], UnixMillis(time)).expect("a file")
+    NewChunk::encode(meta, &[Arc::new(entry)]).expect("a file").file.bytes
 }
 
 const BEGUN: LogStart = LogStart::Keys(InitialData { entries: 1, revision: Revision(70) });
@@ -126,11 +133,11 @@ async fn an_unusable_file_is_refused_with_a_remedy() {
         Bytes::from(bytes)
     };
     let cases = [
-        (Bytes::new(), "damaged", "`netsy export`"),
-        (Bytes::from_static(b"no such file"), "damaged", "`netsy export`"),
-        (whole.slice(..20), "damaged", "`netsy export`"),
-        (whole.slice(..whole.len() - 1), "damaged", "`netsy export`"),
-        (of_a_cluster.next(entries).file.bytes, "it is chunk 1 of cluster test", "`netsy export`"),
+        (Bytes::new(), "damaged", "upload the complete file"),
+        (Bytes::from_static(b"no such file"), "damaged", "upload the complete file"),
+        (whole.slice(..20), "damaged", "upload the complete file"),
+        (whole.slice(..whole.len() - 1), "damaged", "upload the complete file"),
+        (of_a_cluster.next(entries).file.bytes, "it is chunk 1 of cluster test", "upload the complete file"),
         (newer(99), "schema version 99", "use a newer netsy"),
     ];
     for (bytes, what, to_do) in cases {

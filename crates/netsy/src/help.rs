@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Find and undo changes", &["history", "diff", "get", "ui", "undelete", "revert"]),
     ("Back up and recover", &["backup", "verify", "restore", "recover"]),
     ("Set up", &["config", "certs", "keys", "completions"]),
-    ("Move and examine data", &["migrate", "export", "inspect"]),
+    ("Move and examine data", &["migrate", "inspect"]),
 ];
 
 /// Replaces clap's list of subcommands with the groups.

@@ -95,8 +95,6 @@ enum Command {
     /// Create a CA and certificates for nodes, clients and operators.
     #[command(subcommand)]
     Certs(command::certs::CertsCommand),
-    /// Export the keys of a running etcd or netsy cluster to a bootstrap file.
-    Export(command::export::ExportArgs),
     /// Decode and verify a netsy file, given as a path or an object URL.
     Inspect(command::inspect::InspectArgs),
     /// Print a shell completion script.
@@ -206,7 +204,6 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Keys(args) => command::keys::run(&args),
         Command::Config(args) => command::config::run(args),
         Command::Certs(args) => command::certs::run(args),
-        Command::Export(args) => command::export::run(args),
         Command::Inspect(args) => command::inspect::run(args),
         Command::Completions { shell } => command::completions(shell, Cli::command()),
         Command::Version => command::say(&Cli::command().render_version()),

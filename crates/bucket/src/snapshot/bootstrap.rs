@@ -1,4 +1,5 @@
-//! Initial data for a new cluster: `bootstrap.netsy`, which an operator uploads before the first start.
+//! Initial data for a new cluster: `bootstrap.netsy`, which `netsy export` wrote up to release 0.5.0, and which an operator
+//! uploads before the first start.
 //!
 //! The file is a chunk that belongs to no cluster yet. Before a node creates the cluster, it writes the file's entries
 //! as chunk 1 of the object log, under the cluster's ID. From then on that is an ordinary chunk and the file is
@@ -10,7 +11,6 @@ use crate::format::{CHUNK_HEADER_READ_BYTES, ChunkMeta, FormatError, decode_chun
 use crate::log::{Created, NewChunk, ObjectLog};
 use crate::read::{ReadError, get, twice};
 use crate::snapshot::list_snapshots;
-use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_objects::bucket::Bucket;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The file's placeholder for both the cluster ID and the node ID.
 const PLACEHOLDER_ID: &str = "bootstrap";
 /// The term of the file's entries. No term is earlier, so they appear to come from the first Primary.
-pub const TERM: Term = Term(1);
+const TERM: Term = Term(1);
 /// Uncompressed size from which reading the file is logged. The read is slow, and a node may run out of memory in it.
 const LOG_READ_FROM_BYTES: u64 = 256 << 20;
 
@@ -52,11 +52,6 @@ pub enum LogStart {
         /// Whether there is also a bootstrap file, which is ignored.
         file: bool,
     },
-}
-
-/// Encodes a bootstrap file. The entries must start at index 1 and have the term [`TERM`].
-pub fn encode(entries: &[Arc<Entry>], created_at: UnixMillis) -> Result<Bytes, FormatError> {
-    Ok(NewChunk::encode(meta(PLACEHOLDER_ID, created_at)?, entries)?.file.bytes)
 }
 
 fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatError> {
@@ -206,7 +201,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
 fn with_remedy(error: ReadError) -> ReadError {
     match error {
         ReadError::Bad { key, reason } => {
-            let to_do = "upload the complete output of `netsy export` there, or remove it to start without it";
+            let to_do = "upload the complete file, or remove it and fill the bucket with `netsy restore`";
             ReadError::Bad { key, reason: format!("{reason}; {to_do}") }
         }
         error => error,

@@ -15,7 +15,6 @@ pub mod dev;
 mod dev_log;
 mod dev_nodes;
 pub mod etcd;
-pub mod export;
 pub mod history;
 pub mod inspect;
 pub mod keys;

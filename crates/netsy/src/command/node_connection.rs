@@ -41,8 +41,6 @@ pub struct Connected {
 /// The causes of a failed call that commands act on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallCause {
-    /// The revision is already compacted.
-    Compacted,
     /// The request exceeded the node's size limit, in the service or already in the transport.
     RequestTooLarge,
     /// The response exceeded the client's size limit.
@@ -72,7 +70,6 @@ impl CallCause {
             "etcdserver: request is too large" => Self::RequestTooLarge,
             text if text.contains("database space exceeded") => Self::NoSpace,
             text if text.contains("received message larger than max") => Self::RequestTooLarge,
-            text if text.ends_with("required revision has been compacted") => Self::Compacted,
             text if text.starts_with("etcdserver: request timed out") => Self::TimedOut,
             _ if status.code() == Code::DeadlineExceeded => Self::TimedOut,
             // A future revision has the same code, but comes from the server, and etcd's errors all have its prefix.
@@ -260,7 +257,7 @@ mod tests {
     #[test]
     fn errors_that_share_a_code_have_different_causes() {
         for (code, text, cause) in [
-            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", CallCause::Compacted),
+            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted", CallCause::Other),
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", CallCause::Other),
             (Code::OutOfRange, "Error, decoded message length too large", CallCause::ResponseTooLarge),
             (Code::ResourceExhausted, "grpc: received message larger than max (9 vs. 8)", CallCause::RequestTooLarge),

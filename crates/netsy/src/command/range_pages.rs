@@ -18,13 +18,6 @@ impl RangePages {
         Self { next: Some(RangeRequest { key, range_end, limit: PAGE_KEYS_MAX, ..RangeRequest::default() }) }
     }
 
-    /// Reads the remaining pages at this revision instead of the latest.
-    pub fn pin(&mut self, revision: i64) {
-        if let Some(request) = &mut self.next {
-            request.revision = revision;
-        }
-    }
-
     /// The first page is returned even if it is empty.
     pub async fn next(
         &mut self,

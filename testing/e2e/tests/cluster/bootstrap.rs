@@ -1,40 +1,21 @@
-//! Seeding a new cluster with another's keys: `netsy export`, and `bootstrap.netsy` in the bucket.
+//! Seeding a new cluster with another's keys: `bootstrap.netsy` in the bucket.
 
-use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
+use netsy_api::etcdserverpb::RangeRequest;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{logged, netsy_only, ops};
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-#[tokio::test]
-async fn a_new_cluster_imports_the_keys_of_another() {
-    netsy_only!();
-    let mut old = Nodes::new(1, "");
-    old.start().await;
-    let client = old.node(1).client().await;
-    for number in 0..50 {
-        client.put("often", format!("{number}")).await;
-    }
-    // More keys than the export reads in one page.
-    for number in 0..1200 {
-        client.put(format!("many/{number:04}"), "x").await;
-    }
-    client.put("gone", "x").await;
-    client.delete("gone").await;
-    let lease = client.grant(600, 0).await;
-    client.try_put(PutRequest { lease, ..ops::put("leased", "x") }).await.expect("a put");
-    let revision = client.revision().await;
-    let file = old.directory().join("export.netsy");
-    let output = old.command(1, &["export", &file.display().to_string()]).expect("exported");
-    assert!(output.contains("1202 keys and 1 leases") && output.contains(&format!("revision {revision}")), "{output}");
-    let mode = std::fs::metadata(&file).expect("the file").permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "it holds all values");
-    let again = old.command(1, &["export", &file.display().to_string()]);
-    assert!(again.is_err(), "it writes over nothing: {again:?}");
+/// What `netsy export` wrote at [`EXPORTED_REVISION`]: the keys `often` and `leased`, after `gone` was deleted.
+const EXPORT: &[u8] = include_bytes!("bootstrap.netsy");
+const EXPORTED_REVISION: i64 = 6;
 
+#[tokio::test]
+async fn a_new_cluster_imports_an_earlier_releases_export() {
+    netsy_only!();
+    let revision = EXPORTED_REVISION;
     let mut new = Nodes::new(3, "");
     std::fs::create_dir_all(new.store()).expect("the store's folder");
-    std::fs::copy(&file, new.store().join("bootstrap.netsy")).expect("put there");
+    std::fs::write(new.store().join("bootstrap.netsy"), EXPORT).expect("put there");
     new.start().await;
     new.await_voters(3).await;
     for round in 0..2 {
@@ -42,18 +23,16 @@ async fn a_new_cluster_imports_the_keys_of_another() {
             let client = new.node(number).client().await;
             assert_eq!(client.get("often").await.expect("a key").value, "49");
             assert!(client.get("gone").await.is_none());
-            let many = RangeRequest { count_only: true, ..ops::prefix("many/") };
-            assert_eq!(client.range(many).await.expect("a range").count, 1200);
+            let lease = client.get("leased").await.expect("a key").lease;
             assert_eq!(client.time_to_live(lease).await.expect("a lease").granted_ttl, 600);
-            assert_eq!(client.get("leased").await.expect("a key").lease, lease);
             let old = client.range(RangeRequest { revision: revision + 1, ..ops::get("often") }).await;
             assert!(old.is_err_and(|status| status.message().contains("compacted")), "its history begins there");
         }
         let client = new.node(2).client().await;
-        // The import skips one revision and uses two for the keys.
+        // The import skips one revision and uses one for the keys.
         let next = client.put("next", "x").await;
         assert!(
-            if round == 0 { next == revision + 4 } else { next > revision + 1_000_000_000 },
+            if round == 0 { next == revision + 3 } else { next > revision + 1_000_000_000 },
             "{next} in round {round}"
         );
         // Restarts from the bucket alone. The bootstrap file is now ignored.

@@ -173,18 +173,15 @@ async fn operator_commands_authenticate_with_a_password() {
     let mut server = member("a", "http", &["--bcrypt-cost=4"]);
     server.start_again().await;
     let endpoint = format!("--endpoints={}", server.address());
-    let file = server.data_dir().join("export.netsy").display().to_string();
     server.command(&["cluster", "show", &endpoint, "--user=root:ignored"]).expect("auth is off");
     let etcdctl = Etcdctl::new(&server);
     etcdctl.run(&["put", "key", "value"]);
     etcdctl.run(&["user", "add", "root:secret"]);
     etcdctl.run(&["auth", "enable"]);
-    for command in [&["cluster", "set", "--copies-min=1"][..], &["export", &file, "--without-auth"]] {
-        let run = |login: &[&str]| server.command(&[command, &[&endpoint], login].concat());
-        assert!(run(&[]).is_err());
-        assert!(run(&["--user=root:wrong"]).unwrap_err().contains("authentication failed"));
-        run(&["--user=root", "--password=secret"]).unwrap();
-    }
+    let run = |login: &[&str]| server.command(&[&["cluster", "set", "--copies-min=1", &endpoint], login].concat());
+    assert!(run(&[]).is_err());
+    assert!(run(&["--user=root:wrong"]).unwrap_err().contains("authentication failed"));
+    run(&["--user=root", "--password=secret"]).unwrap();
     server.command(&["status", &endpoint, "--user=root:secret"]).unwrap();
     etcdctl.fails(&["--user=nobody:x", "get", "key"]);
     for texts in [

@@ -8,11 +8,8 @@ async fn a_user_without_a_password_matters_only_once_auth_is_enabled() {
     let primary = cluster.numbers[0];
     cluster.anonymous[0].put("key").await;
     cluster.nodes.node(primary).options_mut().env.push(("ETCDCTL_USER".into(), "root".into()));
-    let file = cluster.nodes.directory().join("export.netsy").display().to_string();
     let set = ["cluster", "set", "--copies-min=1"];
-    for command in
-        [&["status"][..], &["member", "list"], &["cluster", "show", "--user=other"], &set, &["export", &file]]
-    {
+    for command in [&["status"][..], &["member", "list"], &["cluster", "show", "--user=other"], &set] {
         cluster.nodes.command(primary, command).expect("authentication is disabled");
     }
 

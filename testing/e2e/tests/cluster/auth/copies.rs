@@ -1,29 +1,10 @@
 //! A cluster that is made from another's keys has its users and roles, unless the operator gives them up.
 
 use super::user::User;
-use super::{ALICE_PASSWORD, ALLOWED, Cluster, NO_USER, ROOT_PASSWORD};
+use super::{ALICE_PASSWORD, ALLOWED, Cluster, NO_USER};
 use crate::cluster::etcd_mode::members::await_log;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::retry;
-
-#[tokio::test]
-async fn an_export_refuses_to_drop_users() {
-    let Some(cluster) = Cluster::start("", &[]).await else { return };
-    cluster.anonymous[0].put("rw/key").await;
-    cluster.enable().await;
-    let file = cluster.nodes.directory().join("export.netsy");
-    let export = |flags: &[&str]| {
-        cluster.nodes.command(cluster.numbers[0], &[&["export", file.to_str().unwrap()], flags].concat())
-    };
-
-    let refused = export(&["--user=root", "--password", ROOT_PASSWORD]).unwrap_err();
-    assert!(refused.contains("has 2 users and 1 role") && refused.contains("netsy restore"), "{refused}");
-    let refused = export(&["--user=alice", "--password", ALICE_PASSWORD]).unwrap_err();
-    assert!(refused.contains("cannot list the users"), "{refused}");
-    assert!(!file.exists());
-
-    export(&["--user=root", "--password", ROOT_PASSWORD, "--without-auth"]).unwrap();
-}
 
 #[tokio::test]
 async fn a_restore_to_an_earlier_point_does_not_turn_authentication_off() {

@@ -1,7 +1,7 @@
 //! The commands on a bucket that its cluster has left with `netsy cluster move`.
 
 use super::*;
-use crate::cluster::etcd_mode::members::Members;
+use crate::cluster::etcd_mode::members::{Members, set_store};
 use netsy_e2e::{Server, eventually, retry};
 
 #[tokio::test]
@@ -69,9 +69,7 @@ async fn a_backup_gets_the_tail_of_the_old_bucket_and_reports_a_gap_once() {
     for (at, server) in servers.iter_mut().enumerate() {
         operate(server, &["status", "--can-stop", &format!("Member-{at}")]).await;
         server.stop().await;
-        let env = &mut server.options_mut().env;
-        env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
-        env.push(("NETSY_STORAGE_URL".to_owned(), new.clone()));
+        set_store(server, &directory.path().join("new"));
         server.start_again().await;
         eventually("the old bucket to be marked", || run(&["verify", &old]).is_ok_and(names_new)).await;
     }
