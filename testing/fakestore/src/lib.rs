@@ -15,6 +15,7 @@ pub mod key_service;
 mod objects;
 pub mod ports;
 pub mod real;
+mod rights;
 mod server;
 pub mod signed;
 mod wire;
@@ -30,6 +31,7 @@ use tokio_rustls::rustls::{ServerConfig, crypto};
 
 pub use fault::{Calls, Fault, FaultHandle, FaultKind, Op};
 pub use objects::{Conditions, Dialect};
+pub use rights::Denial;
 
 use server::State;
 
@@ -85,6 +87,31 @@ impl FakeStore {
     /// Removes all faults. Requests that [`FaultKind::ApplyLate`] has already delayed are still applied.
     pub fn clear_faults(&self) {
         self.state.faults.clear();
+    }
+
+    /// Responds with 403 to every `op` of this S3 access key. [`Op::Put`] includes multipart uploads.
+    pub fn deny(&self, access_key: &str, op: Op) {
+        self.state.rights.lock().deny(access_key, op);
+    }
+
+    /// Undoes [`Self::deny`].
+    pub fn allow(&self, access_key: &str, op: Op) {
+        self.state.rights.lock().allow(access_key, op);
+    }
+
+    /// The calls that [`Self::deny`] has affected, oldest first.
+    pub fn denials(&self) -> Vec<Denial> {
+        self.state.rights.lock().denials.clone()
+    }
+
+    /// The value for `AWS_CONTAINER_CREDENTIALS_FULL_URI`.
+    pub fn credentials_url(&self) -> String {
+        self.endpoint() + rights::CREDENTIALS_PATH
+    }
+
+    /// Makes [`Self::credentials_url`] exchange this token for the access key. It rejects unknown tokens.
+    pub fn accept_token(&self, token: &str, access_key: &str) {
+        self.state.rights.lock().access_keys.insert(token.to_owned(), access_key.to_owned());
     }
 
     /// Sets the number of keys per listing page. The default is 1,000.

@@ -20,6 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::azure;
 use crate::fault::{FaultKind, Faults, Op};
 use crate::objects::{Condition, Conditions, Dialect, Objects, Refusal, Stored};
+use crate::rights::{CREDENTIALS_PATH, Rights};
 use crate::wire::{self, Call};
 
 const BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -46,6 +47,7 @@ pub(crate) struct State {
     pub dialect: Dialect,
     pub objects: Mutex<Objects>,
     pub faults: Faults,
+    pub rights: Mutex<Rights>,
 
     pub page_size: Mutex<usize>,
     pub conditions: Mutex<Conditions>,
@@ -65,6 +67,7 @@ impl State {
             dialect,
             objects: Mutex::new(Objects::new(dialect)),
             faults: Faults::default(),
+            rights: Mutex::default(),
 
             page_size: Mutex::new(1_000),
             conditions: Mutex::new(Conditions::Enforced),
@@ -109,11 +112,16 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<HttpRes
     let (head, body) = request.into_parts();
     let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else { return Err(CloseConnection) };
     let body = body.to_bytes();
+    let header = |name| head.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    if head.uri.path() == CREDENTIALS_PATH {
+        let credentials = state.rights.lock().credentials(header("authorization"));
+        return Ok(credentials.map_or_else(|| fault_status(403), |json| finish(Response::builder(), json.into())));
+    }
+
     let Some(call) = wire::parse_call(&head.method, &head.uri) else {
         return Ok(status(StatusCode::NOT_IMPLEMENTED, "NotImplemented"));
     };
     state.seen.lock().push((call.op, call.key.clone()));
-    let header = |name| head.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
     *state.authorization.lock() = format!("{} {}", header("authorization"), header("x-amz-security-token"));
     state.last_headers.lock().clone_from(&head.headers);
     let customer_key = match state.dialect {
@@ -124,6 +132,10 @@ async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<HttpRes
     if !customer_key.is_empty() {
         state.customer_keys.lock().push((call.op, customer_key.to_string()));
     }
+    if !state.rights.lock().admit(header("authorization"), &call) {
+        return Ok(fault_status(403));
+    }
+
     let fault = state.faults.take(call.op, &call.key);
     let pending = PendingCall { state, method: head.method, headers: head.headers, call, body };
     match fault {
