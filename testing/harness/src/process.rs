@@ -210,6 +210,24 @@ impl Process {
     }
 }
 
+/// Starts `command` without the capabilities with which root ignores file permissions. Other users do not have them.
+pub(crate) fn obey_permissions(command: &mut Command) {
+    const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
+    const CAP_DAC_READ_SEARCH: libc::c_ulong = 2;
+
+    // SAFETY: geteuid and prctl are async-signal-safe, and affect only the child.
+    unsafe {
+        command.pre_exec(|| {
+            for capability in [CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH] {
+                if libc::geteuid() == 0 && libc::prctl(libc::PR_CAPBSET_DROP, capability) != 0 {
+                    return Err(std::io::Error::last_os_error());
+                }
+            }
+            Ok(())
+        });
+    }
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
         // Nothing more can be done about a process that cannot be killed.

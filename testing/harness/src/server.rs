@@ -2,7 +2,7 @@
 //!
 //! Methods that return no `Result` panic on failure, which is how a test fails.
 
-use crate::{Client, Directory, Process, ShimControl, net, ports, template};
+use crate::{Client, Directory, Process, ShimControl, net, ports, process, template};
 use anyhow::{Result, anyhow, ensure};
 use serde::Deserialize;
 use std::fmt::Display;
@@ -98,6 +98,8 @@ pub struct Options {
     pub env: Vec<(String, String)>,
     /// Arguments after the template's.
     pub extra_args: Vec<String>,
+    /// File permissions apply to the server even if the test runs as root.
+    pub obeys_permissions: bool,
 }
 
 /// What a client needs to know about a node.
@@ -210,6 +212,9 @@ impl Server {
         }
         if let Some(namespace) = &self.namespace {
             net::enter(&mut command, namespace);
+        }
+        if self.options.obeys_permissions {
+            process::obey_permissions(&mut command);
         }
         self.process.start(&mut command)?;
         self.view.starts.fetch_add(1, Ordering::SeqCst);
