@@ -5,6 +5,7 @@ pub(crate) mod auth;
 mod backup;
 mod bootstrap;
 mod capacity;
+mod check_oracle;
 mod corruption;
 mod damaged_database;
 mod dev;

@@ -59,7 +59,12 @@ impl Ca {
 
     /// A certificate that ends with the start of this `year`. `identity` is a `netsy://` URI.
     pub fn issue_with(&self, common_name: &str, year: i32, identity: Option<&str>) -> (PathBuf, PathBuf) {
-        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        self.issue_for("127.0.0.1", common_name, year, identity)
+    }
+
+    /// The same for another `host`.
+    pub fn issue_for(&self, host: &str, common_name: &str, year: i32, identity: Option<&str>) -> (PathBuf, PathBuf) {
+        let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.subject_alt_names.extend(identity.map(|uri| SanType::URI(uri.try_into().unwrap())));
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
         params.distinguished_name.push(DnType::CommonName, common_name);
