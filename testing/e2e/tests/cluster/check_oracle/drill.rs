@@ -24,6 +24,8 @@ const SYMPTOMS: [&str; 7] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is ready and fails this many new connections in a row does not serve its clients.
 const CONNECTIONS_MAX: usize = 10;
+/// A busy machine may end one term before its first upload.
+const TERMS_MAX: usize = 3;
 
 /// The error is the first failure that was observed.
 pub type Outcome<T = ()> = Result<T, String>;
@@ -46,9 +48,7 @@ impl Drill {
         self.earlier_denials = cluster.fake.as_ref().map(|store| store.denials().len());
         for member in (0..MEMBERS).map(|offset| (first + offset) % MEMBERS) {
             self.restart(cluster, member).await?;
-            self.lead(cluster, member).await?;
-            let revision = self.write(cluster, member).await?;
-            self.await_upload(cluster, member, revision).await?;
+            self.upload_as_primary(cluster, member).await?;
         }
 
         let primary = self.primary(cluster).await?;
@@ -128,6 +128,31 @@ impl Drill {
         self.wait(cluster, 0, "see a Primary", async || cluster.primary().await).await
     }
 
+    /// Only the member's own upload counts. A Primary that cannot use the bucket leaves its writes to a successor.
+    async fn upload_as_primary(&mut self, cluster: &Cluster, member: usize) -> Outcome {
+        for _ in 0..TERMS_MAX {
+            self.lead(cluster, member).await?;
+            let before = self.wait(cluster, member, "report its status", async || cluster.status(member).await).await?;
+            let revision = self.write(cluster, member).await?;
+
+            let has_uploaded = async || {
+                let status = cluster.status(member).await?;
+                let bucket = &status["bucket"];
+                let has_own_chunk = bucket["chunks_total"].as_u64() > before["bucket"]["chunks_total"].as_u64();
+                if has_own_chunk && bucket["revision"].as_i64() >= Some(revision) {
+                    return Ok(true);
+                }
+                if status["cluster"]["primary"] == status["seen_by"] { Err(bucket.to_string()) } else { Ok(false) }
+            };
+            if self.wait(cluster, member, "upload a write", has_uploaded).await? {
+                return Ok(());
+            }
+        }
+
+        let symptom = self.symptom(cluster).unwrap_or_default();
+        Err(format!("{} uploads nothing in {TERMS_MAX} terms as the Primary\n{symptom}", name(member)))
+    }
+
     async fn lead(&self, cluster: &Cluster, member: usize) -> Outcome {
         let client = self.connect(cluster, member).await?;
         let transfer = async || {
@@ -154,6 +179,7 @@ impl Drill {
         Ok(response.header.unwrap().revision)
     }
 
+    /// Waits until the member knows that some Primary has uploaded the revision.
     pub async fn await_upload(&self, cluster: &Cluster, member: usize, revision: i64) -> Outcome {
         let is_uploaded = async || {
             let uploaded = cluster.status(member).await?["bucket"]["revision"].as_i64();

@@ -149,11 +149,11 @@ impl<'a> Catalog<'a> {
         let database = data.join("db.sqlite3");
         let destroy = Step::Destroy(database.clone());
         self.add("database deleted", "", [destroy.clone()]);
-        self.add(
-            "database replaced by garbage",
-            "",
-            [destroy, Step::Write(database.clone(), GARBAGE.repeat(999).into())],
-        );
+
+        // The WAL of a young database has every page, so SQLite would recover from it.
+        let wal = Step::Destroy(data.join("db.sqlite3-wal"));
+        let garbage = Step::Write(database.clone(), GARBAGE.repeat(999).into());
+        self.add("database replaced by garbage", "", [destroy, wal, garbage]);
 
         for (subject, directory_mode, file_mode) in [("no access", 0o000, 0o000), ("read-only", 0o500, 0o400)] {
             self.add("data directory's permissions", subject, [Step::Mode(data.clone(), directory_mode)]);
