@@ -15,6 +15,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
+const BUCKET_CHECK: &str = "bucket-check";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Verdict {
@@ -37,18 +38,25 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns once the check passes with three voters.
-    pub async fn start(setup: Setup) -> Self {
+    async fn new(setup: Setup) -> Self {
         let ca = Ca::new();
         let bucket = tempfile::tempdir().unwrap();
         let fake = if setup.has_file_store { None } else { Some(FakeStore::start(Dialect::S3).await.unwrap()) };
-        let mut servers = setup.members(&ca, fake.as_ref(), bucket.path());
+        let servers = setup.members(&ca, fake.as_ref(), bucket.path());
         let logs = servers.iter().map(|server| server.process.log().to_owned()).collect();
-        servers.iter_mut().for_each(Server::spawn);
 
         let credentials = ca.issue_with("operator", VALID_UNTIL, setup.identity("operator", "tests").as_deref());
         let taken = TcpListener::bind(free_address()).unwrap();
-        let cluster = Self { setup, servers, ca, fake, bucket, taken, credentials, logs };
+        Self { setup, servers, ca, fake, bucket, taken, credentials, logs }
+    }
+
+    /// Returns once the check passes with three voters.
+    pub async fn start(setup: Setup) -> Self {
+        let mut cluster = Self::new(setup).await;
+        for server in &mut cluster.servers {
+            server.process.hold(BUCKET_CHECK);
+            server.spawn();
+        }
 
         retry(120, async || {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -59,6 +67,13 @@ impl Cluster {
             Ok(())
         })
         .await;
+
+        // A step saves the five seconds before the Primary's first check of the bucket.
+        let primary = retry(120, async || cluster.primary().await).await;
+        cluster.servers[primary].process.step(BUCKET_CHECK).await;
+        for server in &cluster.servers {
+            server.process.release(BUCKET_CHECK);
+        }
         cluster.await_all_clear(0).await;
         cluster
     }

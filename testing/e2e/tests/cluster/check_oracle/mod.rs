@@ -17,7 +17,7 @@ use netsy_e2e::netsy_only;
 use netsy_e2e::random::Random;
 
 /// Both modes and both stores, with both verdicts.
-const FIXED_SEEDS: [u64; 6] = [1, 2, 3, 4, 5, 6];
+const FIXED_SEEDS: [u64; 6] = [2, 14, 20, 67, 126, 293];
 const JOBS_DEFAULT: u64 = 3;
 
 fn number_in(variable: &str) -> Option<u64> {

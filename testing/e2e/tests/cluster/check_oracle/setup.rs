@@ -118,7 +118,9 @@ impl Setup {
         if self.has_bucket_elections {
             replication["elections"] = "bucket".into();
         }
-        json!({ "cluster_id": CLUSTER_ID, "storage": storage, "replication": replication })
+
+        // A sweep keeps every core busy, which must not cause elections.
+        json!({ "cluster_id": CLUSTER_ID, "storage": storage, "replication": replication, "heartbeat_interval": "1s" })
     }
 
     /// Also writes the files that the variables name.
