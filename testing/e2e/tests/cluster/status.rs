@@ -174,6 +174,33 @@ mod suite_browser {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn the_status_page_shows_the_remedy_of_each_condition_as_text() {
+        netsy_only!();
+        let Some(mut browser) = Browser::start() else {
+            eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
+            return;
+        };
+        let mut nodes = Nodes::new(3, "");
+        nodes.start().await;
+        nodes.await_voters(3).await;
+        nodes.node(3).kill();
+        browser.open(&format!("http://{}/", nodes.node(1).health_address()));
+
+        let advice = "; start the voter, or repair the network between the two nodes (voter_disconnected)";
+        let verdict = "document.getElementById('verdict')?.textContent";
+        browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains(advice))).await;
+
+        let with_markup = "fetch('status').then(response => response.json()).then(status => {
+            status.trouble = ['<i>message</i>'];
+            status.conditions =
+                [{ name: 'name', severity: 'problem', node: 'n1', message: '<i>message</i>', remedy: '<b>remedy</b>' }];
+            show(status);
+            return document.getElementById('verdict').lastChild.textContent;
+        })";
+        assert_eq!(browser.evaluate(with_markup), "<i>message</i>; <b>remedy</b> (name)");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
         netsy_only!();
         let Some(mut browser) = Browser::start() else {

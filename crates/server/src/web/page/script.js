@@ -94,6 +94,19 @@ function warnings({ conditions = [] }) {
     .map(({ node, message, remedy, name }) => `Warning: node ${node} reports: ${message}; ${remedy} (${name})`);
 }
 
+// Some lines of `trouble` have only their condition's message. A problem that no line quotes gets its own line.
+function withRemedies(lines, { conditions = [], nodes }) {
+  const isConnected = (name) => nodes.some((node) => node.name === name && node.connected);
+  const problems = conditions.filter(({ severity, node }) => severity !== "warning" && isConnected(node));
+  const advice = ({ remedy, name }) => `; ${remedy} (${name})`;
+  const completed = lines.map((line) => {
+    const condition = problems.find(({ message }) => line.endsWith(message));
+    return condition ? line + advice(condition) : line;
+  });
+  const unquoted = problems.filter((condition) => !completed.some((line) => line.includes(condition.message + advice(condition))));
+  return [...completed, ...unquoted.map((condition) => `node ${condition.node} reports: ${condition.message}${advice(condition)}`)];
+}
+
 function hasDeparted(node) {
   const hasRole = node.primary || node.elector || node.voter || node.voter_lost;
   return node.stopped && !hasRole;
@@ -293,7 +306,8 @@ function show(status) {
   document.title = `${cluster.id} – netsy`;
   byId("cluster").textContent = cluster.id;
   byId("seen").textContent = `Reported by ${status.seen_by} at ${clock(status.time_ms)}`;
-  verdict(...judge(status), warnings(status));
+  const [lines, level] = judge(status);
+  verdict(withRemedies(lines, status), level, warnings(status));
   facts("facts", [
     ["Primary", cluster.primary ?? "none"],
     ["Elector", cluster.elector ?? UNKNOWN],
