@@ -1,4 +1,4 @@
-//! The faults and harmless events that a seed draws from. The names are only labels: the drill decides what was harmful.
+//! The faults and harmless events that a seed draws from. Only the drill decides what was harmful.
 
 use super::cluster::Cluster;
 use super::setup::{CLUSTER_ID, HOST, MEMBERS, VALID_UNTIL, file, name, tokens};
@@ -59,7 +59,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// Half of the seeds get one to three faults and at most one harmless event. The others get one to three harmless events.
+/// Half of the seeds get one to three faults and at most one harmless event. The others get only harmless events.
 pub fn draw(cluster: &Cluster, random: &mut Random) -> Vec<Event> {
     // A single event is the most telling, because one noticed fault hides the others.
     let count = [1, 1, 1, 2, 2, 3][random.below(6) as usize];
