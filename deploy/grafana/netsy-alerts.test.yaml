@@ -428,7 +428,7 @@ tests:
     input_series:
       - { series: 'netsy_condition{job="netsy", instance="a", condition="member_absent", severity="problem"}', values: 1x9 0x34 }
       - { series: 'netsy_condition{job="netsy", instance="a", condition="peer_entry_dead", severity="warning"}', values: 1x44 }
-      - { series: 'netsy_condition{job="netsy", instance="b", condition="settings_unusable", severity="problem"}', values: 0x19 1x24 }
+      - { series: 'netsy_condition{job="netsy", instance="b", condition="rehearsal_failed", severity="problem"}', values: 0x19 1x24 }
     promql_expr_test:
       - { eval_time: 9m, expr: *firing, exp_samples: [] }
       - { eval_time: 34m, expr: *firing, exp_samples: [] }

@@ -44,7 +44,5 @@ pub use bucket::{
     Version,
 };
 pub use config::{BucketConfig, Encryption, Provider};
-pub use provider::{
-    Buckets, LATENCY_VARIABLE, Wire, chain, dns_suffix, fs_ops, open, open_over, open_read_only,
-};
+pub use provider::{Buckets, LATENCY_VARIABLE, Wire, chain, dns_suffix, fs_ops, open, open_over, open_read_only};
 pub use variables::{TARGET_PREFIX, Variables};

@@ -321,7 +321,7 @@ pub struct Scenario {
     pub faults: Vec<(u64, Fault)>,
     /// The oracle of the status runs one round under each of these groups.
     pub lasting_faults: Vec<Vec<Fault>>,
-    /// The nodes make their restart check even without `lasting_faults`.
+    /// The nodes rehearse their restart even without `lasting_faults`.
     pub checks_restart: bool,
     pub clients: usize,
     /// When the clients start.

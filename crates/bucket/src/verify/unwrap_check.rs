@@ -55,7 +55,7 @@ impl UnwrapCheck {
                 Err(error) => return Err(error),
             };
             for object in &needed {
-                // The restart check reads no bucket, so it relies on this copy.
+                // A periodic rehearsal reads no bucket, so it relies on this copy.
                 if let Some(keyring) = bucket.keyring() {
                     keyring.refresh(object);
                 }

@@ -81,10 +81,10 @@ async fn a_cluster_file_that_no_longer_loads_is_a_problem_whose_details_only_the
 
     // No wait: the command must not rely on a check from before the change.
     assert!(nodes.command(1, &["status", "--check"]).is_err());
-    let status = nodes.await_output(&["status", "--json"], |status| status.contains("settings_unusable")).await;
+    let status = nodes.await_output(&["status", "--json"], |status| status.contains("rehearsal_failed")).await;
     assert!(!status.contains("a_secret"), "{status}");
     assert!(nodes.node(1).whole_log().contains("a_secret"));
-    let gauge = r#"netsy_condition{condition="settings_unusable",severity="problem"}"#;
+    let gauge = r#"netsy_condition{condition="rehearsal_failed",severity="problem"}"#;
     assert_eq!(metrics::scrape_at(nodes.node(1).health_address()).await.get(gauge), Some(&1.0));
 
     std::fs::write(&path, original).unwrap();

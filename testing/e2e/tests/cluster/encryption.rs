@@ -485,7 +485,8 @@ async fn the_checks_of_the_settings_notice_a_replaced_key_file() {
     let file = text(nodes.directory().join("checked.json"));
     let storage = serde_json::json!({ "provider": "file", "path": nodes.store() });
     std::fs::write(&file, serde_json::json!({ "cluster_id": "e2e", "storage": storage }).to_string()).unwrap();
-    let server = ["server", "--check", "--config", &file, "--node-id", "n1", "--insecure-loopback-only"];
+    let data_dir = format!("--data-dir={}", nodes.directory().display());
+    let server = ["server", "--check", "--config", &file, "--node-id", "n1", &data_dir, "--insecure-loopback-only"];
     run(&key, &server).unwrap();
     std::fs::copy(other.trim_start_matches("file:"), key.trim_start_matches("file:")).unwrap();
     for command in [&server[..], &["config", "check", "--live", "--config", &file]] {

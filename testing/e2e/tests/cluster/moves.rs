@@ -122,15 +122,12 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
 
     let output = operate(&servers[1], &["cluster", "move", "--to", &new, "--yes"]).unwrap();
     assert!(output.contains("Every node must keep its data directory"), "{output}");
-    eventually("every node is listed", || nodes_with(&servers[0], "bucket_moved") == 3).await;
-    let fails_on_old_bucket =
-        || servers[0].command(&["backup", "--to", &backup]).is_err_and(|error| error.contains(&new));
-    eventually("a backup names the new bucket", fails_on_old_bucket).await;
     operate(&servers[1], &["cluster", "move", "--to", &new, "--yes"]).expect("the command is idempotent");
 
-    // A member with its disk starts on either bucket.
-    servers[2].stop().await;
-    servers[2].start_again().await;
+    // Nothing has changed yet.
+    let checked = await_success(&servers[0], &["status", "--check"]).await;
+    assert!(checked.contains("bucket_move_pending") && checked.contains(&new), "{checked}");
+    servers[0].command(&["backup", "--to", &backup]).unwrap();
 
     for (at, server) in servers.iter_mut().enumerate() {
         await_success(server, &["status", "--can-stop", &format!("Member-{at}")]).await;
@@ -142,6 +139,9 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
     }
     await_success(&servers[0], &["status", "--check"]).await;
     let acknowledged = load.stop().await;
+    for server in servers.iter() {
+        assert!(!server.whole_log().contains("bucket_damaged"), "{}", server.whole_log());
+    }
 
     // Some of the load's writes may be in neither bucket.
     if let Err(failed) = servers[0].command(&["backup", "--to", &backup]) {
@@ -199,13 +199,12 @@ async fn three_members_move_from_a_dead_store_under_load() {
 
     store.set(Mode::Refuse).unwrap();
     let new = directory.path().join("new");
-    let output = operate(&servers[0], &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
-    assert!(output.contains("could not be marked"), "{output}");
+    operate(&servers[0], &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
 
-    // The restart check accepts only the bucket that the cluster has moved to.
+    // The rehearsal accepts only the bucket that is claimed.
     configure(&config, json!({ "provider": "file", "path": directory.path().join("mistyped") }));
     let can_stop = |server: &Server| operate(server, &["status", "--can-stop", "Member-0"]);
-    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("settings_unusable"))).await;
+    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("rehearsal_failed"))).await;
     configure(&config, json!({ "provider": "file", "path": new }));
     finish_move(servers, load).await;
 }
@@ -281,6 +280,8 @@ async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
         let refusal = move_to(&nodes, &target).unwrap_err();
         assert!(refusal.contains(expected), "{refusal}");
     }
+    let mistyped = nodes.command(1, &["cluster", "move", "--to", "new-bucket/prod", "--yes"]).unwrap_err();
+    assert!(mistyped.contains("neither a URL nor a cluster file"), "{mistyped}");
     let unconfirmed = nodes.command(1, &["cluster", "move", "--to", &url(&new)]).unwrap_err();
     assert!(unconfirmed.contains("pass --yes") && !new.exists(), "{unconfirmed}");
     await_success(nodes.node(1), &["status", "--check"]).await;
@@ -289,7 +290,8 @@ async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
     nodes.node(1).client().await.put("load/2", "value").await;
     let old = nodes.store().display().to_string();
     let server = nodes.node(1);
-    server.try_stop().await.expect_err("only its disk has the last write");
+    server.stop().await;
+    assert!(server.whole_log().contains("drain_disk_needed"), "the next process needs its vote");
     let (_, config) = server.options_mut().template.as_mut().unwrap();
     *config = config.replace(&old, new.to_str().unwrap());
     server.start_again().await;

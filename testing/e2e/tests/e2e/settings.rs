@@ -111,7 +111,8 @@ fn variables_apply_or_are_reported_by_name() {
     let path = directory.path().join("cluster.jsonc");
     std::fs::write(&path, cluster_file("store").to_string()).unwrap();
     let check = |name, value| {
-        let variables = [("NETSY_CONFIG", path.to_str().unwrap()), ("NETSY_NODE_ID", "n1"), (name, value)];
+        let data_dir = ("NETSY_DATA_DIR", directory.path().to_str().unwrap());
+        let variables = [("NETSY_CONFIG", path.to_str().unwrap()), ("NETSY_NODE_ID", "n1"), data_dir, (name, value)];
         netsy(&["server", "--check", "--quorum= 0", "--insecure-loopback-only\r"], &variables)
     };
     for (name, value) in [("NETSY_BIND_PEER", ""), ("NETSY_BIND_PEER", "2380"), ("NETSY_PORT", "tcp://10.0.0.1:2379")] {

@@ -104,11 +104,11 @@ async fn the_cutover_refuses_a_node_that_could_not_restart() {
     for name in ["cluster.jsonc", "ca.crt"] {
         retry(60, async || migration.cutover("--dry-run")).await;
 
-        // No restart check has seen the fault yet.
+        // No rehearsal has seen the fault yet.
         let file = migration.files.path().join(name);
         let moved = file.with_extension("moved");
         std::fs::rename(&file, &moved).unwrap();
-        migration.assert_refused("settings_unusable").await;
+        migration.assert_refused("rehearsal_failed").await;
         std::fs::rename(&moved, &file).unwrap();
     }
 }

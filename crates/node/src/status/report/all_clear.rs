@@ -60,7 +60,7 @@ impl ClusterStatus {
         self.cluster.needed_voters.is_some_and(|needed| disconnected >= needed)
     }
 
-    /// Fails unless the status has no problem, evidence that the bucket is restorable, and a restart check of each
+    /// Fails unless the status has no problem, evidence that the bucket is restorable, and a rehearsal of each
     /// connected node that began at most `age_max` ago.
     pub fn check(&self, age_max: Duration) -> Result<(), NoAllClear> {
         match self.trouble.len() {
@@ -73,8 +73,8 @@ impl ClusterStatus {
         require_restart_checks(&self.without_recent_restart_check(age_max))
     }
 
-    /// Fails unless the cluster keeps serving without the node that has this ID, and that node could rejoin. The restart
-    /// checks that show this must have begun at most `age_max` ago.
+    /// Fails unless the cluster keeps serving without the node that has this ID, and that node could rejoin. The
+    /// rehearsals that show this must have begun at most `age_max` ago.
     pub fn can_stop(&self, id: &str, age_max: Duration) -> Result<(), NoAllClear> {
         self.require_node(id)?;
 
@@ -115,7 +115,7 @@ impl ClusterStatus {
             || has("bucket_moved") && !BUCKET_FAULTS.into_iter().any(has)
     }
 
-    /// The connected nodes that report no restart check, or only one that began more than `age_max` ago.
+    /// The connected nodes that report no rehearsal, or only one that began more than `age_max` ago.
     pub fn without_recent_restart_check(&self, age_max: Duration) -> Vec<&Node> {
         self.nodes.iter().filter(|node| node.owes_restart_check(age_max)).collect()
     }

@@ -96,7 +96,7 @@ pub struct Node {
     pub stopped: bool,
     /// `null` for a voter that would be healthy, except that it made no report.
     pub healthy: Option<bool>,
-    /// `null` if the node has reported no restart check.
+    /// `null` if the node has reported no rehearsal.
     pub restart_checked_seconds_ago: Option<f64>,
     pub version: Option<String>,
     pub client_urls: Vec<String>,

@@ -8,8 +8,8 @@ use netsy_e2e::{Server, eventually, retry};
 async fn the_last_state_of_a_moved_bucket_does_not_pass_for_the_latest() {
     let mut members = Members::new(1, "http", &[]);
     members.start().await;
-    let server = &members.servers[0];
     let (_, old) = members.storage();
+    let server = &mut members.servers[0];
     let revision = server.client().await.put("owner", "before").await.to_string();
     retry(60, async || run(&["get", "owner", "--at", &revision, "--bucket", &old])).await;
 
@@ -19,7 +19,12 @@ async fn the_last_state_of_a_moved_bucket_does_not_pass_for_the_latest() {
     let command = ["cluster", "move", "--to", &new, "--yes", "--endpoints", server.address()];
     retry(60, async || server.command(&command)).await;
     let names_new = |output: String| output.contains(&format!("has moved to {new}"));
-    eventually("the old bucket to be marked", || run(&["verify", &old]).is_ok_and(names_new)).await;
+    assert!(!names_new(run(&["verify", &old]).unwrap()), "a claim changes nothing");
+
+    // No member with the old settings remains, so the stop must mark the bucket.
+    server.stop().await;
+    set_store(server, &directory.path().join("new"));
+    server.start_again().await;
 
     let restore = |to: &str, flags: &[&str]| run(&[&["restore", "--from", &old, "--to", &path(to)], flags].concat());
     for refused in [

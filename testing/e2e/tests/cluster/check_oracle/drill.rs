@@ -4,7 +4,7 @@
 
 use super::cluster::Cluster;
 use super::setup::{MEMBERS, name};
-use netsy_api::etcdserverpb::{MoveLeaderRequest, RangeRequest};
+use netsy_api::etcdserverpb::{MemberListRequest, MoveLeaderRequest, RangeRequest};
 use netsy_e2e::{Client, ops};
 use std::time::{Duration, Instant};
 
@@ -95,6 +95,23 @@ impl Drill {
         self.connect(cluster, member).await?;
         for observer in 0..MEMBERS {
             self.wait(cluster, member, "rejoin as a voter", async || cluster.sees_every_voter(observer).await).await?;
+        }
+        self.dial_as_peer(cluster, member).await
+    }
+
+    /// A member that only dials out keeps working, but cannot reach another such member.
+    async fn dial_as_peer(&self, cluster: &Cluster, member: usize) -> Outcome {
+        let client = self.connect(cluster, member).await?;
+        let list = async || {
+            let listed = client.cluster().member_list(MemberListRequest::default()).await;
+            listed.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+        };
+        let listed = self.wait(cluster, member, "list the members", list).await?;
+
+        let own_id = listed.header.unwrap().member_id;
+        for url in listed.members.iter().filter(|listed| listed.id == own_id).flat_map(|own| &own.peer_ur_ls) {
+            let connected = tokio::net::TcpStream::connect(url.split_once("://").unwrap().1).await;
+            require(connected.is_ok(), &format!("no peer can dial {} at its advertised URL {url}", name(member)))?;
         }
         Ok(())
     }
