@@ -84,12 +84,6 @@ impl BucketConfig {
         crate::provider::validate(self)
     }
 
-    /// Fails if this target of a copy would be sent credentials that are meant for another store, such as the `source`'s.
-    /// Sends no request.
-    pub fn check_target(&self, source: Option<&Self>) -> Result<()> {
-        crate::provider::check_target(self, source)
-    }
-
     /// A warning about an endpoint that comes from outside these settings and the variables.
     pub fn endpoint_warning(&self) -> Option<String> {
         crate::provider::endpoint_note(self)

@@ -240,7 +240,7 @@ impl Cluster {
     }
 
     /// The node that acts as Primary in the greatest term.
-    fn primary(&self) -> Option<usize> {
+    pub fn primary(&self) -> Option<usize> {
         self.world.primary().map(|process| process.machine)
     }
 

@@ -20,7 +20,7 @@ const METHOD: &str = "MoveBucket";
 
 #[derive(Args)]
 pub struct MoveArgs {
-    /// The empty bucket, by URL, directory or cluster file. This command needs no credentials for the old one.
+    /// The empty bucket, by URL or cluster file. This command needs no credentials for the old one.
     /// Its own credentials and endpoint go in NETSY_TO_AWS_ACCESS_KEY_ID and so on.
     #[arg(long, value_name = "URL")]
     to: PathBuf,
@@ -39,7 +39,6 @@ pub fn run(args: MoveArgs) -> anyhow::Result<()> {
         args.to
     );
     let loaded = ClusterArgs { config: None, cluster_id: None }.load_target(Some(&args.to))?.loaded;
-    location::check_target(&loaded.config.storage, None)?;
     let target = location::prepared(loaded)?;
 
     let cluster: MoveBucketResponse = args.node.call(METHOD, &MoveBucketRequest::default())?;

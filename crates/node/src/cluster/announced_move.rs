@@ -4,21 +4,26 @@
 //! pending, and makes a stopping voter keep its vote.
 
 use super::Registry;
+use super::peer_call::PeerCall;
+use super::peers::PeerLinks;
 use crate::host::clock::unix_millis;
+use futures::future::join_all;
 use netsy_api::destination::Destination;
-use netsy_api::ids::UnixMillis;
+use netsy_api::ids::{NodeId, UnixMillis};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// An announcement is forgotten after this long. Its claim stays valid.
 const TTL: Duration = Duration::from_secs(24 * 3_600);
+/// A peer that misses an announcement gets it when it connects again.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Announcement {
-    pub(crate) destination: Destination,
+struct Announcement {
+    destination: Destination,
     /// No election or revocation through an earlier bucket can succeed any more.
-    pub(crate) is_complete: bool,
+    is_complete: bool,
     at: UnixMillis,
 }
 
@@ -38,7 +43,27 @@ impl Announcements {
         self.merge(Announcement { destination, is_complete, at });
     }
 
-    pub(crate) fn merge(&self, heard: Announcement) {
+    /// Learns what a peer has sent.
+    pub(crate) fn receive(&self, body: &[u8]) {
+        for heard in serde_json::from_slice::<Vec<Announcement>>(body).unwrap_or_default() {
+            self.merge(heard);
+        }
+    }
+
+    pub(crate) async fn send(&self, peers: &PeerLinks, to: &NodeId) {
+        let body = serde_json::to_vec(&self.all()).unwrap_or_default().into();
+        peers.call(to, PeerCall::AnnounceMoves, body, SEND_TIMEOUT).await;
+    }
+
+    pub(crate) async fn broadcast(&self, peers: &PeerLinks) {
+        join_all(peers.connected().iter().map(|peer| self.send(peers, &peer.node_id))).await;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all().is_empty()
+    }
+
+    fn merge(&self, heard: Announcement) {
         let is_later = |known: &Announcement| {
             if heard.is_complete { heard.destination.number > known.destination.number } else { heard.at > known.at }
         };
@@ -50,7 +75,7 @@ impl Announcements {
     }
 
     /// What a peer should know.
-    pub(crate) fn all(&self) -> Vec<Announcement> {
+    fn all(&self) -> Vec<Announcement> {
         let mut all = Vec::from_iter(self.pending.lock().clone());
         all.extend(self.complete.lock().clone());
         all.retain(|announcement| unix_millis().0 - announcement.at.0 < TTL.as_millis() as i64);

@@ -100,8 +100,20 @@ impl Driver {
     }
 
     /// This Primary's destination, once no election or revocation through an earlier bucket can succeed.
+    ///
+    /// The first call that finds a move complete announces that, so that the nodes in the old bucket can mark it.
     pub(crate) fn completed_move(&self) -> Option<Destination> {
-        self.query(|engine, _| engine.completed_move().cloned())
+        let destination = self.query(|engine, _| engine.completed_move().cloned())?;
+        let registry = &self.context.registry;
+        let moves = registry.store.newest().map_or(0, |manifest| manifest.moves());
+        if destination.number > moves.max(Destination::moves(registry.moves.complete().as_ref())) {
+            tracing::info!(event = "bucket_move_complete", to = destination.url, "the cluster has left its bucket");
+            registry.moves.make(destination.clone(), true);
+            self.spawn("announcing a move", |driver| async move {
+                driver.context.registry.moves.broadcast(&driver.workers.peers).await;
+            });
+        }
+        Some(destination)
     }
 
     pub(crate) fn found_claim(&self, claim: Option<Nonce>) {
@@ -110,6 +122,8 @@ impl Driver {
 
     /// Stops using the bucket as soon as a record names a later one. A read of the bucket then settles the matter.
     pub(super) fn observe_destination(&self) {
+        self.completed_move();
+
         let store = &self.context.registry.store;
         let destination = self.query(|engine, _| engine.destination().cloned());
         if !store.guard.set_destination(store.cluster_uid(), destination.clone()) {

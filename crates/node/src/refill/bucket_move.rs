@@ -1,13 +1,10 @@
 //! How a move to another bucket is announced, and how the Primary makes it once a voter has reached the claim (R31).
 
 use crate::api::Node;
-use crate::cluster::announced_move::Announcement;
 use crate::cluster::authority::Authority;
 use crate::cluster::peer_call::PeerCall;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
-use bytes::Bytes;
-use futures::future::join_all;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterIdentity, NodeId, Nonce};
 use netsy_peer::ForwardReply;
@@ -16,8 +13,6 @@ use std::time::Duration;
 
 /// How long the Primary waits for its last upload to the old bucket. That store may be dead.
 const OLD_BUCKET_WAIT: Duration = Duration::from_secs(2);
-/// A peer that misses an announcement gets it when it connects again.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a voter waits for the move that it has requested, before it asks again.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -59,30 +54,9 @@ impl Node {
     /// that claim by its own settings.
     pub async fn announce_move(&self, destination: Destination) -> Result<(), ChangeError> {
         self.check_move()?;
-        self.announce(destination, false).await;
+        self.0.registry.moves.make(destination, false);
+        self.0.registry.moves.broadcast(&self.0.peers).await;
         Ok(())
-    }
-
-    async fn announce(&self, destination: Destination, is_complete: bool) {
-        self.0.registry.moves.make(destination, is_complete);
-        let connected = self.0.peers.connected();
-        join_all(connected.iter().map(|peer| self.send_announcements(&peer.node_id))).await;
-    }
-
-    pub(crate) async fn send_announcements(&self, peer: &NodeId) {
-        let announcements = self.0.registry.moves.all();
-        if !announcements.is_empty() {
-            let body = serde_json::to_vec(&announcements).unwrap_or_default().into();
-            self.0.peers.call(peer, PeerCall::AnnounceMoves, body, ANNOUNCE_TIMEOUT).await;
-        }
-    }
-
-    pub(crate) fn serve_announcements(&self, body: &[u8]) -> ForwardReply {
-        let registry = &self.0.registry;
-        for announcement in serde_json::from_slice::<Vec<Announcement>>(body).unwrap_or_default() {
-            registry.moves.merge(announcement);
-        }
-        ForwardReply::Answer(Bytes::new())
     }
 
     /// Asks the Primary to move the cluster to the claim that this node has found in its own bucket.
@@ -90,7 +64,8 @@ impl Node {
         let node = &self.0;
         // The members may have forgotten the announcement, which makes them keep their votes.
         if node.registry.pending_move().is_none() {
-            self.announce(destination.clone(), false).await;
+            node.registry.moves.make(destination.clone(), false);
+            node.registry.moves.broadcast(&node.peers).await;
         }
 
         let declined = |why: &str| ChangeError::Declined(why.to_owned());
@@ -134,15 +109,12 @@ impl Node {
         }
 
         let claim = destination.claim;
-        let outcome = || match driver.completed_move() {
-            Some(completed) if completed.claim == claim => Some(Ok(completed)),
+        let outcome = || match self.0.registry.moves.complete() {
+            Some(completed) if completed.claim == claim => Some(Ok(())),
             _ if self.is_primary() => None,
             _ => Some(Err(ChangeError::Deposed)),
         };
-        let completed = driver.operate(OperatorRequest::MoveBucket(destination), outcome).await??;
-        tracing::info!(event = "bucket_move_complete", to = completed.url, "the cluster has left its bucket");
-        self.announce(completed, true).await;
-        Ok(())
+        driver.operate(OperatorRequest::MoveBucket(destination), outcome).await?
     }
 
     pub fn move_view(&self) -> MoveView {

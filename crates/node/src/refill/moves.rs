@@ -38,21 +38,15 @@ pub(super) fn destination_to_fill(node: &Components, claimed: &Fetched<ClusterMa
     node.driver.completed_move().filter(|destination| destination.claim == claim)
 }
 
-/// The latest move that is known to be complete. The Primary may have other settings than this node, or have left the old
-/// bucket, so any node may have to mark it.
-fn completed_move(node: &Components) -> Option<Destination> {
-    let known = [node.driver.completed_move(), node.registry.moves.complete()];
-    known.into_iter().flatten().max_by_key(|destination| destination.number)
-}
-
 /// After a complete move, records the destination in the old `bucket`, whose manifest was `fetched`. The mark is for
-/// processes that have no record: new nodes, and backup jobs.
+/// processes that have no record: new nodes, and backup jobs. Any node may write it, because the Primary may have
+/// the new settings.
 pub(super) async fn mark_old_bucket(
     node: &Components,
     bucket: &ManifestStore,
     fetched: &Fetched<ClusterManifest>,
 ) -> Result<(), StartError> {
-    let Some(destination) = completed_move(node) else { return Ok(()) };
+    let Some(destination) = node.registry.moves.complete() else { return Ok(()) };
     let Some(stored) = fetched.intact() else { return Ok(()) };
 
     // A deposed Primary may hold its successor's move, while its own led to this very bucket.

@@ -424,7 +424,7 @@ impl Kind {
                 name: "rehearsal_failed",
                 severity: PROBLEM,
                 origin: Origin::Check,
-                remedy: "keep the node running until `netsy status --check` passes",
+                remedy: "fix that before any other restart",
             },
         }
     }

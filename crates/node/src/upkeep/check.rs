@@ -151,7 +151,7 @@ impl BucketChecker {
         }
     }
 
-    /// Makes the next check write a snapshot first, instead of reporting the lack of one as damage.
+    /// Makes the next check write a snapshot without reporting the lack of one as damage.
     pub(crate) fn expect_empty_log(&self) {
         self.checks.is_log_empty.store(true, Ordering::Relaxed);
     }
@@ -195,10 +195,6 @@ impl BucketChecker {
     /// Without `with_control`, it reads the control objects only to confirm a repair.
     pub(super) async fn check_and_repair(&self, budget: ScrubBudget, with_control: bool) -> Verdict {
         let mut verifier = self.checks.verifier.lock().await;
-        if self.checks.is_log_empty.swap(false, Ordering::Relaxed) {
-            self.repair_or_log().await;
-        }
-
         let mut verdict = self.check(&mut verifier, budget, with_control).await;
         for _ in 0..REPAIRS_MAX {
             if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {
@@ -244,6 +240,14 @@ impl BucketChecker {
         {
             verdict = Verdict::Inconclusive(error.into());
         }
+
+        // The repair that follows writes the first snapshot of a move's destination. If it fails, the next check reports that.
+        let is_conclusive = !matches!(verdict, Verdict::Inconclusive(_));
+        let is_log_empty = is_conclusive && self.checks.is_log_empty.swap(false, Ordering::Relaxed);
+        if is_log_empty && matches!(verdict, Verdict::Damaged(_)) {
+            return verdict;
+        }
+
         self.record(&verdict, began, verifier.history_start());
         self.log_changes();
         verdict

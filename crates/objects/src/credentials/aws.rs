@@ -144,6 +144,7 @@ fn metadata_disabled(variables: Variables) -> bool {
     variables.get("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
+#[cfg_attr(not(feature = "aws-profile"), allow(unused_variables))]
 async fn profile_region(variables: Variables) -> Option<String> {
     #[cfg(feature = "aws-profile")]
     if profile(variables).is_some() {
@@ -183,6 +184,7 @@ pub(super) fn profile_files(variables: Variables) -> [Option<PathBuf>; 2] {
 }
 
 /// The S3 endpoint that the selected profile names. Fails if a profile file has a syntax error.
+#[cfg_attr(not(feature = "aws-profile"), allow(unused_variables))]
 pub(crate) fn profile_endpoint(variables: Variables) -> Result<Option<String>> {
     #[cfg(feature = "aws-profile")]
     if profile(variables).is_some() {

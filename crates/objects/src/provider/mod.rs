@@ -15,9 +15,7 @@ use crate::config::{BucketConfig, Provider};
 use crate::slow::SlowBucket;
 
 pub use cloud::{Wire, chain, dns_suffix};
-pub(crate) use cloud::{
-    check_target, endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate,
-};
+pub(crate) use cloud::{endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate};
 
 /// The slowest expected transfer rate, by which timeouts grow with the size of a transfer.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;

@@ -4,7 +4,7 @@ use crate::cluster::etcd_mode::members::Members;
 use crate::stores::setup::{Setting, server};
 use netsy_e2e::{Kind, Server, netsy_only, retry};
 use netsy_fakestore::real::KEY_ID;
-use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore};
+use netsy_fakestore::{BUCKET, Dialect, FakeStore};
 use std::process::Command;
 
 const SETTING: Setting = Setting { prefix: "cluster", quorum: 0, snapshot_records: 1_000_000 };
@@ -106,29 +106,4 @@ async fn a_move_claims_its_target_with_the_targets_key() {
     retry(60, async || stores.run(&variables, &command)).await;
     assert!(stores.second.object("new/cluster.json").is_some());
     stores.assert_no_key_went_astray();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_target_on_another_store_never_gets_the_sources_key() {
-    netsy_only!();
-    let stores = TwoStores::start().await;
-    let cluster = url("cluster");
-    let source = [access("", &stores.first, KEY_ID), named("", &[("NETSY_STORAGE_URL", &cluster)])].concat();
-    let storage =
-        serde_json::json!({ "bucket_name": BUCKET, "endpoint": stores.second.endpoint(), "allow_http": true });
-    let file = stores.write("target.json", &serde_json::json!({ "storage": storage }).to_string());
-
-    for (target, to) in [(vec![], file), (endpoint(TO, &stores.second), url("target"))] {
-        for command in [
-            &["backup"][..],
-            &["restore", "--from", &cluster],
-            &["cluster", "move", "--yes", "--endpoints", stores.node.address()],
-        ] {
-            let refused = stores.run(&[&source, &target], &[command, &["--to", &to]].concat()).unwrap_err();
-            let names_both =
-                refused.contains(&stores.second.endpoint()) && refused.contains("NETSY_TO_AWS_ACCESS_KEY_ID");
-            assert!(names_both, "{command:?}: {refused}");
-        }
-    }
-    assert_eq!(stores.second.calls(&Calls::all()), 0);
 }

@@ -33,10 +33,15 @@ fn a_member_that_registered_in_the_old_bucket_unseen_is_admitted_after_the_move(
         cluster.call(super::put("key")).await;
         let boot = || cluster.registered_boot(2);
         let before = boot();
+        for other in [PRIMARY, 1] {
+            cluster.inject(Fault::CutStore { node: other, length: 20_000 });
+        }
+        cluster.inject(Fault::RefuseNewConnections { node: 2, length: 20_000 });
         cluster.inject(Fault::Crash { node: 2, down: 10, disk: DiskFate::Kept });
-        cluster.until("n2 has registered", || boot() > before).await;
+        cluster.until("n2 has registered", || boot() > before && cluster.is_running(2)).await;
         cluster.inject(Fault::Pause { node: 2, length: 20_000 });
         cluster.set_bucket_dead(0, true);
+        cluster.end_faults();
 
         let bucket = cluster.claim_bucket().await;
         cluster.restart_with_bucket(1, bucket).await;
@@ -44,6 +49,7 @@ fn a_member_that_registered_in_the_old_bucket_unseen_is_admitted_after_the_move(
         cluster.restart_with_bucket(PRIMARY, bucket).await;
         cluster.set_bucket_dead(0, false);
 
+        cluster.until("n0 runs", || cluster.is_running(PRIMARY)).await;
         let committed = cluster.status(1).committed;
         cluster
             .until("n2 follows", || cluster.status(2).primary_ready && cluster.status(2).committed >= committed)
@@ -67,11 +73,14 @@ fn an_old_bucket_that_is_emptied_stays_empty() {
     });
 }
 
-/// Node 1 reaches the claim, and its bucket fails before it can fill that.
+/// Node 1 reaches the claim, and its bucket fails before it can fill that. The node then loses leadership, by a pause.
 async fn leave_for_dead_bucket(cluster: &Cluster, bucket: usize) {
     cluster.restart_with_bucket(1, bucket).await;
     cluster.until("the move is complete", || cluster.count("bucket_move_complete") > 0).await;
     cluster.set_bucket_dead(bucket, true);
+    cluster.run_for(2_000).await;
+    cluster.inject(Fault::Pause { node: 1, length: 20_000 });
+    cluster.until("another node is Primary", || cluster.primary().is_some_and(|node| node != 1)).await;
 }
 
 #[test]
@@ -83,7 +92,8 @@ fn a_primary_fills_no_claim_that_another_move_has_made_void() {
         leave_for_dead_bucket(&cluster, bucket).await;
 
         cluster.restart_with_bucket(2, void).await;
-        cluster.run_for(2_000).await;
+        cluster.until("n2 runs", || cluster.is_running(2)).await;
+        cluster.run_for(3_000).await;
         cluster.inject(Fault::MoveTo { node: 2 });
         cluster.run_for(5_000).await;
         cluster.check(cluster.bucket() != void, "a void claim was filled");

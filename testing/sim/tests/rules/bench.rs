@@ -243,7 +243,9 @@ impl Bench {
                     ClusterState { manifest: self.manifest.clone(), elections: self.elections, moved_here: None };
                 return self.engine.step(self.now, Event::ManifestRead(call, state));
             }
-            BucketCall::SwapManifest { .. } | BucketCall::SwapLock { .. } if self.read_only => BucketResult::Unknown,
+            BucketCall::SwapManifest { .. } | BucketCall::SwapLock { .. } | BucketCall::TestWrite if self.read_only => {
+                BucketResult::Unknown
+            }
             BucketCall::SwapManifest { expected, manifest, .. } => {
                 self.swaps.push((*manifest).clone());
                 match self.swap.clone() {

@@ -76,7 +76,6 @@ fn parse_retention(text: &str) -> Result<Retention, RetentionError> {
 pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     let mut source = args.source.location()?;
     let target = location::parse_target(&args.to)?;
-    location::check_target(&target.storage, Some(&source))?;
 
     // Wherever a wrapping key is configured, the backup must not be plaintext.
     source.keys.add(&target.keys);

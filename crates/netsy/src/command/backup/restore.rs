@@ -99,10 +99,6 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     }
     if let Origin::Bucket(source) = &mut origin {
         source.keys.add(&target.keys);
-        location::check_target(&target.storage, Some(source))?;
-    } else {
-        // Without --to, the environment is the target's own.
-        location::check_target(&target.storage, args.to.is_none().then_some(&target))?;
     }
     if args.decrypt {
         target.keys = KeySettings::default();

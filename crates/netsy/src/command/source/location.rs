@@ -102,26 +102,6 @@ impl Location {
     }
 }
 
-/// Fails if the `target` would be sent credentials that are meant for another store. Without a `source` bucket, the
-/// standard variables are those of the bucket that the environment names, if it names one.
-pub fn check_target(target: &BucketConfig, source: Option<&Location>) -> anyhow::Result<()> {
-    let source = match source {
-        Some(source) => Some(source.storage.clone()),
-        None => environment_bucket(),
-    };
-    target.check_target(source.as_ref()).map_err(|error| anyhow!(error.reason))
-}
-
-/// A cluster file that cannot be loaded names none.
-fn environment_bucket() -> Option<BucketConfig> {
-    let (sources, overlap) = environment(None).ok()?;
-    if let Some(member) = member_config(&sources, overlap).ok()? {
-        return Some(member.storage);
-    }
-    let url = sources.cluster_file.as_deref().and_then(as_url).or(sources.storage_url.as_deref())?;
-    Some(parse(url).ok()?.storage)
-}
-
 pub fn has_dev_store() -> bool {
     Path::new(DEV_STORE).join(layout::CLUSTER).exists()
 }

@@ -117,10 +117,10 @@ fn sync_token_keys(node: Arc<Components>, peer: NodeId) {
 }
 
 /// Announcements are kept only in memory, so a `peer` that has restarted has none.
-fn announce_moves(node: Node, peer: NodeId) {
-    if !node.0.registry.moves.all().is_empty() {
-        let host = node.0.host.clone();
-        host.spawn_until_stop("announcing moves", async move { node.send_announcements(&peer).await });
+fn announce_moves(node: Arc<Components>, peer: NodeId) {
+    if !node.registry.moves.is_empty() {
+        let host = node.host.clone();
+        host.spawn_until_stop("announcing moves", async move { node.registry.moves.send(&node.peers, &peer).await });
     }
 }
 
@@ -188,7 +188,10 @@ impl Handler for PeerHandler {
         };
 
         match PeerCall::of_path(&request.path) {
-            Some(PeerCall::AnnounceMoves) => ready(Node(node).serve_announcements(&request.body)).boxed(),
+            Some(PeerCall::AnnounceMoves) => {
+                node.registry.moves.receive(&request.body);
+                ready(ForwardReply::Answer(Bytes::new())).boxed()
+            }
             Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
             Some(PeerCall::DialBack) => {
                 let from = from.clone();
@@ -243,7 +246,7 @@ impl Handler for PeerHandler {
                 node.peers.peer_up(&remote.node_id);
                 node.registry.changed.notify_one();
                 node.driver.peer_up(remote.node_id.clone());
-                announce_moves(Node(node.clone()), remote.node_id.clone());
+                announce_moves(node.clone(), remote.node_id.clone());
                 sync_token_keys(node, remote.node_id.clone());
             }
             PeerEvent::Down { remote, lost, last, .. } => {

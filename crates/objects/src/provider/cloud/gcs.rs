@@ -68,7 +68,7 @@ pub(super) fn validate(config: &BucketConfig) -> Result<()> {
 }
 
 /// `storage.endpoint`, or else the emulator in the variable that Google's libraries use, whose value may lack a scheme.
-pub(super) fn endpoint(config: &BucketConfig) -> Option<String> {
+fn endpoint(config: &BucketConfig) -> Option<String> {
     let with_scheme = |host: String| if host.contains("://") { host } else { format!("http://{host}") };
     config.endpoint.clone().or_else(|| config.variables.get("STORAGE_EMULATOR_HOST").map(with_scheme))
 }

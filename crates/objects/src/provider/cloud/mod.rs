@@ -14,7 +14,6 @@ mod partition;
 mod proxy;
 mod s3;
 mod symptom;
-mod target;
 mod trust;
 mod upload;
 mod wire;
@@ -52,7 +51,6 @@ pub(crate) use self::errors::{is_denied, is_not_implemented, is_silence, is_thro
 pub(crate) use self::gcs::open as open_gcs;
 pub use self::partition::dns_suffix;
 pub(crate) use self::s3::{endpoint_note, open as open_s3};
-pub(crate) use self::target::check_target;
 pub(crate) use self::wire::is_list_query;
 pub use self::wire::{Wire, chain};
 

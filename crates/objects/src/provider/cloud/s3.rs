@@ -66,10 +66,6 @@ pub(super) fn validate(config: &BucketConfig) -> Result<()> {
     Setup::new(config)?.check_partition()
 }
 
-pub(super) fn endpoint(config: &BucketConfig) -> Result<Option<String>> {
-    Ok(Setup::new(config)?.endpoint)
-}
-
 fn configured_endpoint(config: &BucketConfig) -> Option<String> {
     config.endpoint.clone().or_else(|| {
         ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]

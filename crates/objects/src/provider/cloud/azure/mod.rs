@@ -45,10 +45,6 @@ pub(crate) fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Resul
     Ok((Arc::new(open(Limits::data(config))?), Arc::new(open(Limits::control(config))?)))
 }
 
-pub(super) fn endpoint(config: &BucketConfig) -> Result<Option<String>> {
-    Ok(Account::resolve(config)?.map(|account| account.url))
-}
-
 /// The account may be missing: a file is often checked outside the nodes' environment.
 pub(super) fn validate(config: &BucketConfig) -> Result<()> {
     let name = &config.bucket;
