@@ -1,5 +1,6 @@
 //! Why a command on a bucket, backup or snapshot failed.
 
+use crate::departure::Departure;
 use crate::point::{Moment, Point, Range, utc};
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_bucket::read::ReadError;
@@ -69,22 +70,22 @@ pub enum Error {
     },
     /// The cluster has left this bucket, whose last state is therefore not the cluster's.
     #[error(
-        "{name} lacks the latest writes, because its cluster has moved to {url}: use that bucket. For an earlier point, \
+        "{name} lacks the latest writes, because {departure}: use that bucket. For an earlier point, \
          name its revision or time. If that bucket is lost, pass --allow-stale for the last state here"
     )]
     Moved {
         /// The source's URL.
         name: String,
-        /// The URL of the cluster's new bucket.
-        url: String,
+        /// Where the cluster went.
+        departure: Departure,
     },
     /// A backup has copied what it could from a bucket that gets no more writes.
-    #[error("{name} gets no more writes, because its cluster has moved to {url}: back up that bucket from now on")]
+    #[error("{name} gets no more writes, because {departure}: back up that bucket from now on")]
     Left {
         /// The source's URL.
         name: String,
-        /// The URL of the cluster's new bucket.
-        url: String,
+        /// Where the cluster went.
+        departure: Departure,
     },
     /// The log's times around this one are out of order, and fit more than one state.
     #[error(

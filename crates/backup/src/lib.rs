@@ -24,6 +24,7 @@
 //! | `copy` | Makes, follows and expires a backup |
 
 mod copy;
+mod departure;
 mod diff;
 mod error;
 pub mod history;
@@ -39,6 +40,7 @@ mod timeline;
 mod verify;
 
 pub use copy::{BackedUp, Copied, Followed, Verification, backup, follow};
+pub use departure::Departure;
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 pub use history::history;

@@ -12,6 +12,7 @@
 
 #![allow(unsafe_code, reason = "maps a file into memory")]
 
+use crate::data_dir::COMMIT_MARK_FILE;
 use crate::{Batch, Error, Writer};
 use memmap2::MmapMut;
 use netsy_api::ids::{Incarnation, LogIndex, Term};
@@ -20,7 +21,6 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::{Ordering, compiler_fence};
 
-pub(crate) const FILE_NAME: &str = "commit-mark";
 const RECORD_BYTES: usize = 32;
 const FILE_BYTES: usize = 2 * RECORD_BYTES;
 /// Odd, so that different entries have different check values.
@@ -38,7 +38,7 @@ impl CommitMark {
     /// # Errors
     /// The file cannot be created or mapped, or the database cannot be written.
     pub fn recover(dir: &Path, incarnation: Incarnation, db: &mut Writer) -> Result<Self, Error> {
-        let path = dir.join(FILE_NAME);
+        let path = dir.join(COMMIT_MARK_FILE);
         let mark = Self { map: map(&path).map_err(|e| Error::io(&path, "mapping", e))?, incarnation };
         if let Some((index, term)) = decode(&mark.map, incarnation) {
             // Replicas can commit an entry before the Primary's own copy is durable. Earlier entries of the same term
@@ -64,7 +64,7 @@ impl CommitMark {
 
     /// The index that the mark in `dir` records, if it is valid for `incarnation`. Needs no database.
     pub fn read(dir: &Path, incarnation: Incarnation) -> Option<LogIndex> {
-        decode(&std::fs::read(dir.join(FILE_NAME)).ok()?, incarnation).map(|(index, _)| index)
+        decode(&std::fs::read(dir.join(COMMIT_MARK_FILE)).ok()?, incarnation).map(|(index, _)| index)
     }
 }
 

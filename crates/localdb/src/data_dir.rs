@@ -1,6 +1,6 @@
 //! The data directory: its files and its lock.
 
-use crate::{Error, commit_mark, files};
+use crate::{Error, files};
 use parking_lot::Mutex;
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write};
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(crate) const LOCK_FILE: &str = "LOCK";
+pub(crate) const COMMIT_MARK_FILE: &str = "commit-mark";
 /// The file name prefix of databases that are being built.
 const RESTORING: &str = "restore-";
 /// Numbers the restores of this process. It is global because a node that quarantines its database restarts in the same
@@ -96,7 +97,7 @@ impl DataDir {
 
     /// The files in the data directory at `path` that opening it reads and writes. They need not exist.
     pub(crate) fn files_in(path: &Path) -> Vec<PathBuf> {
-        let mut files = vec![path.join(LOCK_FILE), path.join(commit_mark::FILE_NAME)];
+        let mut files = vec![path.join(LOCK_FILE), path.join(COMMIT_MARK_FILE)];
         files.extend(SUFFIXES.map(|suffix| Self::companion(&Self::database_in(path), suffix)));
         files
     }

@@ -82,7 +82,10 @@ pub async fn follow(
 
         match ended {
             Err(Error::Read(ReadError::Store(error))) if error.is_retryable() => report(Followed::Failed(error.into())),
-            Err(error) if last.is_none() || matches!(error, Error::Left { .. }) => return Err(error),
+            Err(error) if last.is_none() => return Err(error),
+            Err(Error::Left { name, departure }) if departure.is_certain => {
+                return Err(Error::Left { name, departure });
+            }
             Err(error) => report(Followed::Failed(error)),
             Ok(()) => {}
         }

@@ -15,6 +15,7 @@ pub(crate) use catalog::{Base, Catalog, ReadPlan, last_chunk, start_of};
 pub use interval::Search;
 pub(crate) use replay::Replayed;
 
+use crate::departure::Departure;
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, Range, now};
 use crate::state::State;
@@ -44,8 +45,7 @@ pub struct Timeline {
     pub(crate) backup: Option<BackupState>,
     pub progress: Progress,
     pub(crate) claims: Claims,
-    /// The URL of the bucket for which the cluster has left this one (R31).
-    moved_to: Option<String>,
+    moved_to: Option<Departure>,
     opened_at: UnixMillis,
     allows_stale: bool,
     allows_incomplete: bool,
@@ -121,7 +121,7 @@ impl Timeline {
         let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
         let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
         let moved_to = match found {
-            Some(ClusterObject::Manifest(manifest)) => manifest.left_for().map(|destination| destination.url),
+            Some(ClusterObject::Manifest(manifest)) => Departure::of(&manifest),
             _ => None,
         };
         Ok(Self { claims, opened_at, moved_to, damage: Mutex::new(damage), ..timeline })
@@ -130,7 +130,7 @@ impl Timeline {
     /// For a backup that has copied this bucket's tail, and would never get another write from it.
     pub fn require_not_moved(&self) -> Result<()> {
         match &self.moved_to {
-            Some(url) => Err(Error::Left { name: self.name(), url: url.clone() }),
+            Some(departure) => Err(Error::Left { name: self.name(), departure: departure.clone() }),
             None => Ok(()),
         }
     }
@@ -138,16 +138,16 @@ impl Timeline {
     /// Fails for the latest state of a bucket that its cluster has left, unless stale states are allowed.
     pub fn require_current(&self, point: Point) -> Result<()> {
         match &self.moved_to {
-            Some(url) if point == Point::Latest && !self.allows_stale => {
-                Err(Error::Moved { name: self.name(), url: url.clone() })
+            Some(departure) if point == Point::Latest && !self.allows_stale => {
+                Err(Error::Moved { name: self.name(), departure: departure.clone() })
             }
             _ => Ok(()),
         }
     }
 
-    /// The URL of the bucket for which the cluster has left this one.
-    pub fn moved_to(&self) -> Option<&str> {
-        self.moved_to.as_deref()
+    /// Set if the cluster has left this bucket.
+    pub fn moved_to(&self) -> Option<&Departure> {
+        self.moved_to.as_ref()
     }
 
     pub(crate) fn of(log: ObjectLog, backup: Option<BackupState>, progress: &Progress) -> Self {

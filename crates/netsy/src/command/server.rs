@@ -235,10 +235,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     if args.check {
         super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
         rehearsal::check(&start, Depth::Bucket)?;
-        return say(&format!(
-            "the configuration of node {node_id} is valid
-"
-        ));
+        return say(&format!("the configuration of node {node_id} is valid\n"));
     }
 
     let read_settings = settings_reader(args.cluster, args.auth, &options, configured_storage, start);

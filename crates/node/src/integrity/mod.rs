@@ -57,10 +57,7 @@ impl IntegrityStatus {
             found.push((Kind::DigestMismatch, Occurrence::new("database", format!("state digests differ: {digests}"))));
         }
         for name in &self.damage_reports {
-            let message = format!(
-                "this node quarantined a damaged database: check its disk, read {name} in its data directory, then \
-                 delete that file"
-            );
+            let message = format!("this node quarantined a damaged database: read {name} in its data directory");
             found.push((Kind::DatabaseQuarantined, Occurrence::new(name, message)));
         }
         found

@@ -65,12 +65,13 @@ pub(super) async fn mark_old_bucket(
     Ok(())
 }
 
-/// Records a pending move in the manifest when the last node stops. Once that node has restarted with the new settings, no
+/// Records a pending move in the manifest when the last Primary stops. Once the nodes have restarted with the new settings, no
 /// member may be left to mark this bucket.
 pub(crate) async fn mark_stop(node: &Components) -> Result<(), StartError> {
     let store = &node.registry.store;
     let Some(destination) = node.registry.pending_move() else { return Ok(()) };
-    if node.peers.any_connected() {
+    let has_successor = node.driver.role().leader().is_some_and(|leader| leader != node.registry.me.node_id);
+    if has_successor {
         return Ok(());
     }
 

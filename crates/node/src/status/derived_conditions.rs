@@ -164,10 +164,7 @@ fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Occurrence {
 }
 
 pub(super) fn quota_refusal(pattern: &str, node: &NodeId) -> String {
-    format!(
-        "the quota {pattern:?} of limits.prefix_bytes_max refuses writes on node {node}: see `netsy usage`, then delete \
-         keys and compact, or raise it"
-    )
+    format!("the quota {pattern:?} of limits.prefix_bytes_max refuses writes on node {node}: see `netsy usage`")
 }
 
 fn of_voters(node: &Components) -> Found {

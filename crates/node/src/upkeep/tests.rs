@@ -65,9 +65,9 @@ async fn the_verdict_follows_the_key_files() {
     let status = node.bucket_status();
     assert!(status.failing_wrapping_keys == 1 && status.problems()[0].contains("first fails"), "{status:?}");
 
-    // The status merges the two lists only if their texts are equal.
+    // The status merges the two lists only if a line of the report has the text of the other.
     let report = node.health_of_nodes(crate::Depth::Machine).await.into_values().next().expect("its own report");
-    assert_eq!(report.problems, status.problems());
+    assert!(matches!(&report.problems[..], [line] if line.starts_with(&status.problems()[0])), "{report:?}");
     assert!(report.conditions.iter().any(|condition| condition.name == "wrapping_key_failing"), "{report:?}");
 
     fs::remove_file(second).expect("removed");

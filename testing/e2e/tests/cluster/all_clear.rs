@@ -1,6 +1,6 @@
 //! `netsy status --check` and `--can-stop` answer for the whole cluster.
 
-use super::etcd_mode::members::{await_log, member};
+use super::etcd_mode::members::{await_log, member, set_store};
 use super::metrics;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{netsy_only, retry};
@@ -89,4 +89,30 @@ async fn a_cluster_file_that_no_longer_loads_is_a_problem_whose_details_only_the
 
     std::fs::write(&path, original).unwrap();
     retry(60, async || nodes.command(1, &["status", "--check"])).await;
+}
+
+#[tokio::test]
+async fn a_check_of_the_settings_refuses_a_bucket_that_the_database_does_not_belong_to() {
+    netsy_only!();
+    let directory = tempfile::tempdir().unwrap();
+    let [own, other, empty, missing] = ["own", "other", "empty", "missing"].map(|name| directory.path().join(name));
+    std::fs::create_dir(&empty).unwrap();
+    let [mut server, mut stranger] = [(); 2].map(|()| member("solo", "http", &[]));
+    for (server, store) in [(&mut stranger, &other), (&mut server, &own)] {
+        set_store(server, store);
+        server.start_again().await;
+        server.client().await.put("key", "value").await;
+        server.stop().await;
+    }
+
+    let data_dir = format!("--data-dir={}", server.data_dir().display());
+    let mut check = |store| {
+        set_store(&mut server, store);
+        server.command(&["config", "check", "--etcd", "--live", "--", "--name=solo", &data_dir])
+    };
+    check(&own).unwrap();
+    for (store, reason) in [(&other, "does not hold"), (&empty, "does not hold"), (&missing, "does not exist")] {
+        let refusal = check(store).unwrap_err();
+        assert!(refusal.contains(reason), "{refusal}");
+    }
 }

@@ -143,12 +143,17 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
         assert!(!server.whole_log().contains("bucket_damaged"), "{}", server.whole_log());
     }
 
-    // Some of the load's writes may be in neither bucket.
-    if let Err(failed) = servers[0].command(&["backup", "--to", &backup]) {
-        assert!(failed.contains("has the latest state, but lacks"), "{failed}");
-    }
+    let last_of_old = servers[0].command(&["backup", "--bucket", &old, "--to", &backup]).unwrap_err();
+    assert!(last_of_old.contains(&format!("has moved to {new}")), "{last_of_old}");
+
+    // Some of the load's writes may be in neither bucket. The backup must fail exactly then.
+    let first_of_new = servers[0].command(&["backup", "--to", &backup]);
     servers[0].command(&["backup", "--to", &backup]).unwrap();
-    servers[0].command(&["verify", &backup]).unwrap();
+    let verified = servers[0].command(&["verify", &backup]).unwrap();
+    match first_of_new {
+        Ok(_) => assert!(!verified.contains("Missing: "), "{verified}"),
+        Err(failed) => assert!(failed.contains("but lacks") && verified.contains("Missing: "), "{failed}\n{verified}"),
+    }
     servers[0].command(&["verify", &old]).expect("the history stays readable");
     assert_bucket_has(servers, &acknowledged).await;
 

@@ -32,7 +32,7 @@ async fn a_full_prefix_takes_the_updates_of_a_deletion_but_no_flood() {
     await_log(nodes.node(primary), "prefix_quota_exceeded").await;
     // Only the Primary has refused anything.
     retry(60, async || match nodes.command(replica, &["status"])? {
-        output if output.contains("PROBLEM: the quota \"/registry/*/\"") => Ok(()),
+        output if output.contains(&format!("PROBLEM: node n{primary} reports: the quota \"/registry/*/\"")) => Ok(()),
         output => Err(output),
     })
     .await;

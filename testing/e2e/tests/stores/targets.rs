@@ -18,7 +18,7 @@ type Variables = Vec<(String, String)>;
 struct TwoStores {
     first: FakeStore,
     second: FakeStore,
-    node: Server,
+    _node: Server,
     directory: tempfile::TempDir,
 }
 
@@ -31,13 +31,7 @@ impl TwoStores {
         let mut node = server(Dialect::S3, &first.endpoint(), SETTING);
         node.start_again().await;
         node.client().await.put("key", "value").await;
-        Self { first, second, node, directory: tempfile::tempdir().unwrap() }
-    }
-
-    fn write(&self, name: &str, content: &str) -> String {
-        let path = self.directory.path().join(name);
-        std::fs::write(&path, content).unwrap();
-        path.display().to_string()
+        Self { first, second, _node: node, directory: tempfile::tempdir().unwrap() }
     }
 
     fn run(&self, variables: &[&Variables], args: &[&str]) -> Result<String, String> {
@@ -80,12 +74,6 @@ async fn a_backup_and_its_restore_use_each_stores_own_key() {
     assert!(stores.second.object("backup/cluster.json").is_some());
     assert!(!stores.second.last_authorization().contains(SOURCE_TOKEN));
 
-    // The source's keys in the variables do not outrank the target's profile.
-    let profile = format!("[other]\naws_access_key_id = {OTHER_KEY_ID}\naws_secret_access_key = secret\n");
-    let file = stores.write("credentials", &profile);
-    let profile = named(TO, &[("AWS_SHARED_CREDENTIALS_FILE", &file), ("AWS_PROFILE", "other")]);
-    stores.run(&[&source, &endpoint(TO, &stores.second), &profile], &back_up).unwrap();
-
     let back = [&access("", &stores.second, OTHER_KEY_ID), &access(TO, &stores.first, KEY_ID)];
     stores.run(&back, &["restore", "--from", &url("backup"), "--to", &url("restored")]).unwrap();
     let mut restored = server(Dialect::S3, &stores.first.endpoint(), Setting { prefix: "restored", ..SETTING });
@@ -106,4 +94,24 @@ async fn a_move_claims_its_target_with_the_targets_key() {
     retry(60, async || stores.run(&variables, &command)).await;
     assert!(stores.second.object("new/cluster.json").is_some());
     stores.assert_no_key_went_astray();
+}
+
+/// The build of the core suite cannot read AWS profiles.
+mod suite_stores {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_sources_key_in_the_variables_does_not_outrank_the_targets_profile() {
+        netsy_only!();
+        let stores = TwoStores::start().await;
+        let file = stores.directory.path().join("credentials");
+        std::fs::write(&file, format!("[other]\naws_access_key_id = {OTHER_KEY_ID}\naws_secret_access_key = secret\n"))
+            .unwrap();
+        let profile = named(TO, &[("AWS_SHARED_CREDENTIALS_FILE", file.to_str().unwrap()), ("AWS_PROFILE", "other")]);
+
+        let variables = [&access("", &stores.first, KEY_ID), &endpoint(TO, &stores.second), &profile];
+        stores.run(&variables, &["backup", "--bucket", &url("cluster"), "--to", &url("backup")]).unwrap();
+        assert!(stores.second.object("backup/cluster.json").is_some());
+        stores.assert_no_key_went_astray();
+    }
 }

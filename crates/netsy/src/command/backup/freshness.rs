@@ -85,8 +85,8 @@ pub fn warning(timeline: &Timeline, end: Moment) -> Option<String> {
 }
 
 pub fn moved(timeline: &Timeline) -> Option<String> {
-    let url = timeline.moved_to()?;
-    Some(format!("{} lacks the latest writes, because its cluster has moved to {url}", timeline.name()))
+    let departure = timeline.moved_to()?;
+    Some(format!("{} lacks the latest writes, because {departure}", timeline.name()))
 }
 
 /// `None` unless the follower's source is stale.

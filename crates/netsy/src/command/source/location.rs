@@ -5,7 +5,7 @@ use crate::command::etcd;
 use crate::config::sources::{CLUSTER_ID, Overlap, Sources};
 use crate::config::{self, ClusterConfig, document};
 use crate::{input, logs};
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::Timeline;
 use netsy_bucket::encryption::{KeySettings, KeyedBucket};

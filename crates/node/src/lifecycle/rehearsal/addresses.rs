@@ -24,44 +24,69 @@ enum Test {
     ClientPortIsOwn,
     CertificateCoversHost,
     CertificateIsTrusted,
+    PeersConnect,
     PeerPortIsOwn,
 }
 
-/// The tests that have passed with the settings that the node started with.
+/// A test, and the URL to which it was applied.
+type Subject = (Test, String);
+
+/// What has passed with the settings that the node started with.
 #[derive(Default)]
-pub(super) struct History(Mutex<BTreeSet<Test>>);
+pub(super) struct History(Mutex<BTreeSet<Subject>>);
 
 pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
     // These accept the connections to the URLs that only the next process will serve.
     let _listeners = bind_new_addresses(next, running).await?;
     let Some(Running { node, started, urls: History(passed), .. }) = running else { return Ok(()) };
 
+    // The peers dial the URLs that are in use, so only other ones need a test here.
+    let dials_peer_urls = next.peers.advertised != started.peers.advertised;
     // The settings may have been edited before the first rehearsal.
-    if passed.lock().is_empty() {
-        let results = test_urls(started).await;
-        passed.lock().extend(results.into_iter().filter(|(_, failure)| failure.is_none()).map(|(test, _)| test));
+    if dials_peer_urls || passed.lock().is_empty() {
+        let results = test_urls(started, dials_peer_urls).await;
+        passed.lock().extend(results.into_iter().filter(|(_, failure)| failure.is_none()).map(|(subject, _)| subject));
     }
 
-    let is_as_started = next.clients.advertised == started.clients.advertised;
+    let own_urls: Vec<_> =
+        [&started.clients, &started.peers].into_iter().flat_map(urls_of).map(|url| url.to_string()).collect();
+    let results = test_urls(next, dials_peer_urls).await;
+    let mut passed = passed.lock();
     let mut warning = None;
     let mut obstacle = None;
-    for (test, failure) in test_urls(next).await {
+    for (subject, failure) in results {
+        let (test, url) = &subject;
+        let is_new = !own_urls.contains(url);
+        let must_pass = passed.iter().any(|earlier| earlier.0 == *test && (is_new || earlier.1 == *url));
         match failure {
-            None if is_as_started && test.is_for_clients() => drop(passed.lock().insert(test)),
-            None => {}
-            Some(failure) if passed.lock().contains(&test) => obstacle = obstacle.or(Some(failure)),
+            None if is_new => {}
+            None => drop(passed.insert(subject)),
+            Some(failure) if must_pass => obstacle = obstacle.or(Some(failure)),
             Some(failure) if test.warns() => warning = warning.or(Some(Occurrence::new("client URLs", failure))),
             Some(_) => {}
         }
     }
 
     node.0.conditions.set(Kind::ClientUrlUnusable, warning);
-    obstacle.map_or(Ok(()), |failure| Err(Obstacle::new(Step::Addresses, failure)))
+    let remedy = "If that is intended, restart the node regardless";
+    obstacle.map_or(Ok(()), |failure| Err(Obstacle::new(Step::Addresses, format!("{failure}. {remedy}"))))
 }
 
 impl Test {
-    fn is_for_clients(self) -> bool {
-        self != Self::PeerPortIsOwn
+    /// Returns why `url`, which `side` advertises, fails this test.
+    async fn run(self, side: &Side, url: &Url) -> Option<String> {
+        let certificates = side.certificates.as_ref().filter(|_| url.is_tls());
+        match self {
+            Self::ClientsConnect | Self::PeersConnect => connect(url).await,
+            Self::ClientPortIsOwn | Self::PeerPortIsOwn => describe_foreign_port(side, url),
+            Self::CertificateCoversHost => certificates.filter(|files| !files.covers(url.server_name())).map(|_| {
+                format!("the server certificate does not cover the host of {url}: add that name to it, or advertise another URL")
+            }),
+            Self::CertificateIsTrusted => certificates.filter(|files| !files.is_from_trusted_ca()).map(|_| {
+                "the server certificate is no longer from a CA that this node trusts for clients: correct one of the files"
+                    .to_owned()
+            }),
+        }
     }
 
     /// Whether a failure is worth a warning even if the test has never passed.
@@ -104,31 +129,25 @@ async fn bind_new_addresses(next: &NextStart, running: Option<&Running>) -> Resu
     Ok(listeners)
 }
 
-/// Each test, with its first failure.
-async fn test_urls(settings: &NextStart) -> [(Test, Option<String>); 5] {
-    let clients = &settings.clients;
-    let urls = urls_of(clients);
-    let unreachable = join_all(urls.iter().map(connect)).await.into_iter().flatten().next();
+/// Applies each test to each URL, and returns its failure.
+async fn test_urls(settings: &NextStart, dials_peer_urls: bool) -> Vec<(Subject, Option<String>)> {
+    let NextStart { clients, peers, .. } = settings;
+    let mut tests = vec![];
+    for url in urls_of(clients) {
+        let all =
+            [Test::ClientsConnect, Test::ClientPortIsOwn, Test::CertificateCoversHost, Test::CertificateIsTrusted];
+        tests.extend(all.map(|test| (test, clients, url.clone())));
+    }
+    for url in urls_of(peers) {
+        tests.extend(dials_peer_urls.then(|| (Test::PeersConnect, peers, url.clone())));
+        tests.push((Test::PeerPortIsOwn, peers, url));
+    }
 
-    let certificates = clients.certificates.as_ref();
-    let lacks_host = |url: &&Url| url.is_tls() && certificates.is_some_and(|files| !files.covers(url.server_name()));
-    let uncovered = urls.iter().find(lacks_host).map(|url| {
-        format!(
-            "the server certificate does not cover the host of {url}: add that name to it, or advertise another URL"
-        )
+    let results = tests.into_iter().map(|(test, side, url)| async move {
+        let failure = test.run(side, &url).await;
+        ((test, url.to_string()), failure)
     });
-    let untrusted = certificates.filter(|files| !files.is_from_trusted_ca()).map(|_| {
-        "the server certificate is no longer from a CA that this node trusts for clients: correct one of the files"
-            .to_owned()
-    });
-
-    [
-        (Test::ClientsConnect, unreachable),
-        (Test::ClientPortIsOwn, find_foreign_port(clients)),
-        (Test::CertificateCoversHost, uncovered),
-        (Test::CertificateIsTrusted, untrusted),
-        (Test::PeerPortIsOwn, find_foreign_port(&settings.peers)),
-    ]
+    join_all(results.collect::<Vec<_>>()).await
 }
 
 /// Leaves out the URLs of ports that the system chooses, and those that the start has warned about.
@@ -144,11 +163,10 @@ async fn connect(url: &Url) -> Option<String> {
     Some(format!("this node cannot connect to its advertised URL {url} ({error}): check the URL and its DNS name"))
 }
 
-/// Describes an advertised URL on whose port the node does not listen. A connection may succeed there all the same, to
-/// another node or to the process that is running now.
-fn find_foreign_port(side: &Side) -> Option<String> {
+/// Describes `url` if the node does not listen on its port. A connection may succeed there all the same, to another node or to
+/// the process that is running now.
+fn describe_foreign_port(side: &Side, url: &Url) -> Option<String> {
     let listens_on = |port: u16| side.listen.iter().any(|address| address.socket_addr().port() == port);
-    let is_foreign = |url: &Url| matches!(url.target(), Target::Tcp { port, .. } if !listens_on(*port));
-    let url = urls_of(side).into_iter().find(is_foreign)?;
-    Some(format!("the node would advertise {url}, but not listen on that port: correct one of the two"))
+    let is_foreign = matches!(url.target(), Target::Tcp { port, .. } if !listens_on(*port));
+    is_foreign.then(|| format!("the node would advertise {url}, but not listen on that port: correct one of the two"))
 }

@@ -2,6 +2,7 @@
 
 use super::files::{check_writable, is_same_directory};
 use super::{NextStart, Obstacle, Running};
+use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::guard::{ClaimState, position};
 use crate::cluster::name::{accepts_name, restore_accepts_name};
@@ -13,11 +14,13 @@ use netsy_bucket::control::manifest::JsonObject;
 use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::control::process::bucket_location;
 use netsy_bucket::encryption::Keyring;
+use netsy_localdb::LocalDb;
 use netsy_objects::probe::AccessCheck;
 use netsy_objects::{Bucket, BucketConfig, layout};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// As long as a voter's start waits for the bucket.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,9 +36,7 @@ enum Content {
 
 pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
     let is_unchanged = running.is_some_and(|running| next.storage == running.started.storage);
-    let steps = tokio::time::timeout(TIMEOUT, take_steps(next, running)).await;
-    let late = || Obstacle { blocks_restart: !is_unchanged, ..failed(format!("no response within {TIMEOUT:?}")) };
-    let mut outcome = steps.unwrap_or_else(|_| Err(late()));
+    let mut outcome = take_steps(next, running, is_unchanged).await;
 
     let Some(running) = running else { return outcome };
     if let Err(obstacle @ Obstacle { step: Step::Bucket, .. }) = &mut outcome {
@@ -63,10 +64,36 @@ fn failed(error: impl Display) -> Obstacle {
     Obstacle::new(Step::Bucket, error)
 }
 
-async fn take_steps(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+async fn take_steps(next: &NextStart, running: Option<&Running>, is_unchanged: bool) -> Result<(), Obstacle> {
+    let deadline = Instant::now() + TIMEOUT;
+    let late = |_| Obstacle { blocks_restart: !is_unchanged, ..failed(format!("no response within {TIMEOUT:?}")) };
+
+    let (found, is_store_up) = tokio::join!(timeout_at(deadline, find_cluster(next, running)), responds(running));
+    // This is no outage if the running node gets a response. It then relies on something that a restart would lose, such as
+    // credentials that it has cached.
+    let unless_outage =
+        |obstacle: Obstacle| Obstacle { blocks_restart: obstacle.blocks_restart || is_store_up, ..obstacle };
+    let Some((bucket, content)) = found.map_err(late).flatten().map_err(unless_outage)? else { return Ok(()) };
+
+    timeout_at(deadline, use_bucket(bucket, content, next, running)).await.map_err(late)?
+}
+
+/// Whether the store responds to the running node.
+async fn responds(running: Option<&Running>) -> bool {
+    let Some(running) = running else { return false };
+    let read = timeout(RETRY_AGE_MAX, running.buckets.control.get(layout::CLUSTER)).await;
+    matches!(read, Ok(Ok(_)))
+}
+
+/// Fails unless a start would accept what the bucket holds. `None` if there is nothing more to test.
+async fn find_cluster(
+    next: &NextStart,
+    running: Option<&Running>,
+) -> Result<Option<(Arc<dyn Bucket>, Content)>, Obstacle> {
     // Taken before the read, so that a newer manifest does not make the bucket look old.
     let known = running.and_then(|running| running.node.0.registry.store.newest());
-    let Some(bucket) = open(next, running).await? else { return Ok(()) };
+    let cache = if running.is_none() { read_cache(next).await } else { None };
+    let Some(bucket) = open(next, running.is_some() || cache.is_some(), running).await? else { return Ok(None) };
     let is_own_bucket = match running {
         Some(running) => is_in_use(&*bucket, next, running).await,
         None => false,
@@ -80,18 +107,26 @@ async fn take_steps(next: &NextStart, running: Option<&Running>) -> Result<(), O
         // The node compares that bucket with what it knows by itself, and repairs it (R19).
         Some(_) if is_own_bucket => {}
         Some(running) => check_new_location(&content, known.as_ref(), running, &*bucket)?,
-        None => check_name(&content, next)?,
-    }
-
-    let is_directory = next.storage.as_ref().is_some_and(|storage| storage.directory().is_some());
-    if running.is_some() || !is_directory {
-        let once = AccessCheck::default();
-        let denied = running.map_or(&once, |running| &running.access).run(&*bucket).await.err();
-        if let Some(denied) = denied {
-            let missing = denied.missing.zip(next.storage.as_ref());
-            let remedy = missing.map(|(permission, storage)| format!(": grant {}", permission.name(storage.provider)));
-            return Err(failed(format!("{denied}{}", remedy.unwrap_or_default())));
+        None => {
+            check_name(&content, next)?;
+            cache.map_or(Ok(()), |cache| check_database(&content, &cache, &*bucket))?;
         }
+    }
+    Ok(Some((bucket, content)))
+}
+
+/// Tests the permissions and the wrapping keys.
+async fn use_bucket(
+    bucket: Arc<dyn Bucket>,
+    content: Content,
+    next: &NextStart,
+    running: Option<&Running>,
+) -> Result<(), Obstacle> {
+    match next.storage.as_ref().filter(|storage| storage.directory().is_some()) {
+        None => check_access(&*bucket, next, running).await?,
+        // Files would belong to this user, who need not be the node's. And an empty directory may be a mount point.
+        Some(_) if running.is_none() || matches!(content, Content::Nothing) => {}
+        Some(storage) => check_access(&*open_writable(storage).await?, next, running).await?,
     }
 
     match (content, running) {
@@ -104,30 +139,45 @@ async fn take_steps(next: &NextStart, running: Option<&Running>) -> Result<(), O
     }
 }
 
-/// `None` if there is nothing to test: a start would create the directory.
-async fn open(next: &NextStart, running: Option<&Running>) -> Result<Option<Arc<dyn Bucket>>, Obstacle> {
+async fn check_access(bucket: &dyn Bucket, next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+    let once = AccessCheck::default();
+    let Err(denied) = running.map_or(&once, |running| &running.access).run(bucket).await else { return Ok(()) };
+
+    let missing = denied.missing.zip(next.storage.as_ref());
+    let remedy = missing.map(|(permission, storage)| format!(": grant {}", permission.name(storage.provider)));
+    Err(failed(format!("{denied}{}", remedy.unwrap_or_default())))
+}
+
+/// What the database in the data directory last knew about its cluster.
+async fn read_cache(next: &NextStart) -> Option<ClusterCache> {
+    let directory = next.data_dir.clone()?;
+    blocking(move || ClusterCache::read(&directory).filter(|_| LocalDb::is_in(&directory))).await.ok()?
+}
+
+/// Opens a directory read-only. `None` if a start would create it, which it does not if the node already `has_cluster`.
+async fn open(
+    next: &NextStart,
+    has_cluster: bool,
+    running: Option<&Running>,
+) -> Result<Option<Arc<dyn Bucket>>, Obstacle> {
     let Some(storage) = &next.storage else { return Ok(running.map(|running| running.buckets.control.clone())) };
-    let unopened = |error| Obstacle::private(Step::Bucket, error);
+    let Some(directory) = storage.directory() else { return open_writable(storage).await.map(Some) };
 
-    if let Some(directory) = storage.directory() {
-        let path = directory.clone();
-        let exists = blocking(move || check_writable(&path).map(|()| path.exists())).await;
-        match (exists.map_err(failed)?.map_err(failed)?, running) {
-            (true, Some(_)) => {}
-            (false, Some(_)) => {
-                return Err(failed(format!(
-                    "{} does not exist: correct the settings, or mount it",
-                    directory.display()
-                )));
-            }
-            // Writing would leave files there that belong to this user, who need not be the node's.
-            (true, None) => return netsy_objects::open_read_only(storage).await.map(Some).map_err(unopened),
-            (false, None) => return Ok(None),
-        }
+    let path = directory.clone();
+    let exists = blocking(move || check_writable(&path).map(|()| path.exists())).await;
+    if exists.map_err(failed)?.map_err(failed)? {
+        netsy_objects::open_read_only(storage).await.map(Some).map_err(|error| Obstacle::private(Step::Bucket, error))
+    } else if has_cluster {
+        Err(failed(format!("{} does not exist: correct the settings, or mount it", directory.display())))
+    } else {
+        Ok(None)
     }
+}
 
+async fn open_writable(storage: &BucketConfig) -> Result<Arc<dyn Bucket>, Obstacle> {
     let impatient = BucketConfig { retry_max_age: storage.retry_max_age.min(RETRY_AGE_MAX), ..storage.clone() };
-    Ok(Some(netsy_objects::open(&impatient).await.map_err(unopened)?.control))
+    let buckets = netsy_objects::open(&impatient).await.map_err(|error| Obstacle::private(Step::Bucket, error))?;
+    Ok(buckets.control)
 }
 
 /// Whether `bucket` is at the location that the running node uses.
@@ -181,18 +231,29 @@ fn check_new_location(
             manifest.cluster_uid() == store.cluster_uid() && manifest.moved_to().is_none() && is_current
         }
     };
-    if is_clusters {
-        return Ok(());
-    }
-
-    let location = bucket_location(bucket.describe(), &bucket.endpoint());
-    Err(failed(format!(
-        "the settings now name {location}, which does not hold this cluster: change them back, or first run `netsy \
-         cluster move` for that bucket"
-    )))
+    if is_clusters { Ok(()) } else { Err(lacks_cluster(bucket)) }
 }
 
-/// Outside a node, only the cluster's name says whether the bucket is the right one.
+/// R13, R28: a database starts only with a bucket of its own cluster, or with the one that it last used if that is empty.
+fn check_database(content: &Content, cache: &ClusterCache, bucket: &dyn Bucket) -> Result<(), Obstacle> {
+    let is_own = |found| cache.manifest.cluster_uid().zip(found).is_none_or(|(own, found)| own == found);
+    let fits = match content {
+        Content::Nothing => cache.is_from(bucket),
+        Content::Claim(claim) => is_own(Some(claim.cluster_uid)),
+        Content::Manifest(manifest) => is_own(manifest.cluster_uid()),
+    };
+    if fits { Ok(()) } else { Err(lacks_cluster(bucket)) }
+}
+
+fn lacks_cluster(bucket: &dyn Bucket) -> Obstacle {
+    let location = bucket_location(bucket.describe(), &bucket.endpoint());
+    failed(format!(
+        "the settings now name {location}, which does not hold this node's cluster: change them back, or first run `netsy \
+         cluster move` for that bucket"
+    ))
+}
+
+/// Fails if the bucket holds a cluster of another name, or one that has left it.
 fn check_name(content: &Content, next: &NextStart) -> Result<(), Obstacle> {
     match (content, &next.cluster_id) {
         (Content::Manifest(manifest), _) if let Some(destination) = manifest.moved_to() => {

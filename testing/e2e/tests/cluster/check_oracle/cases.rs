@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::drill::Drill;
-use super::setup::{MEMBERS, Setup, name};
+use super::setup::{MEMBERS, Setup, file, name};
 use super::step::Step;
 use netsy_e2e::{netsy_only, retry};
 use netsy_fakestore::Op;
@@ -85,4 +85,16 @@ async fn a_deleted_data_directory_gets_no_all_clear_and_no_other_member_can_stop
 
     assert_refused(&cluster, primary, &["--check"]);
     assert_refused(&cluster, primary, &["--can-stop", &name(other)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_only_cached_credentials_cannot_stop() {
+    netsy_only!();
+    let cluster = Cluster::start(Setup { has_token_file: true, ..Setup::default() }).await;
+    let [primary, _, victim] = primary_and_replicas(&cluster).await;
+    let repair = Step::Delete(file(&cluster.servers[victim], "token")).apply(&cluster).unwrap();
+    assert_refused(&cluster, primary, &["--can-stop", &name(victim)]);
+
+    repair.apply(&cluster);
+    cluster.await_all_clear(primary).await;
 }
