@@ -198,6 +198,15 @@ func (c *cluster) restart(end string, cold bool) (time.Duration, error) {
 	if cold {
 		stopErr = errors.Join(stopErr, eachFile(c.Nodes[0].Data, syncFile), eachFile(c.Nodes[0].Data, evictFile))
 	}
+	if stopErr != nil {
+		return 0, stopErr
+	}
+	return c.startAgain()
+}
+
+// startAgain starts the first node after it has ended, and returns the time until its first linearizable read.
+func (c *cluster) startAgain() (time.Duration, error) {
+	name := c.Nodes[0].Name
 	start := time.Now()
 	_, startErr := c.command("start", name)
 	restarted, readyErr := c.command("ready", name)
@@ -206,7 +215,7 @@ func (c *cluster) restart(end string, cold bool) (time.Duration, error) {
 		log.Printf("%s is still restarting", c.name)
 		restarted, readyErr = c.command("ready", name)
 	}
-	if err := errors.Join(stopErr, startErr, readyErr); err != nil {
+	if err := errors.Join(startErr, readyErr); err != nil {
 		return 0, err
 	}
 	c.Nodes[0], c.pids[0] = restarted, restarted.PID

@@ -47,6 +47,7 @@ type group struct {
 // A machine has its own node ID, loopback address and data directory.
 type machine struct {
 	node
+	peerURL   string
 	arguments []string
 	client    *clientv3.Client
 	process   *os.Process
@@ -88,16 +89,11 @@ func (g *group) configFile() string { return filepath.Join(g.dir, "config.json")
 // add starts a new machine, and does not wait for it.
 func (g *group) add() (*machine, error) {
 	g.added++
-	addresses, err := freeAddresses(net.IPv4(127, 1, byte(g.added/250), byte(g.added%250+1)), 3)
+	ip := net.IPv4(127, 1, byte(g.added/250), byte(g.added%250+1))
+	m, err := newMachine(fmt.Sprint("m", g.added), ip, g.dir, g.configFile())
 	if err != nil {
 		return nil, err
 	}
-
-	name := fmt.Sprint("m", g.added)
-	data := filepath.Join(g.dir, name)
-	m := &machine{node: node{Name: name, URL: "http://" + addresses[0], Health: addresses[2], Log: data + ".log", Data: data}}
-	m.arguments = []string{"server", "--config", g.configFile(), "--node-id", name, "--data-dir", data, "--insecure-loopback-only",
-		"--bind-client", addresses[0], "--bind-peer", addresses[1], "--bind-health", addresses[2]}
 	if err := m.start(g.program); err != nil {
 		return nil, err
 	}
@@ -255,6 +251,21 @@ func freeAddresses(ip net.IP, count int) (addresses []string, err error) {
 		addresses = append(addresses, listener.Addr().String())
 	}
 	return addresses, nil
+}
+
+// newMachine returns a netsy node that has not started yet, with its data directory and log in dir.
+func newMachine(name string, ip net.IP, dir, configFile string) (*machine, error) {
+	addresses, err := freeAddresses(ip, 3)
+	if err != nil {
+		return nil, err
+	}
+
+	data := filepath.Join(dir, name)
+	m := &machine{node: node{Name: name, URL: "http://" + addresses[0], Health: addresses[2], Log: data + ".log", Data: data}}
+	m.peerURL = "http://" + addresses[1]
+	m.arguments = []string{"server", "--config", configFile, "--node-id", name, "--data-dir", data, "--insecure-loopback-only",
+		"--bind-client", addresses[0], "--bind-peer", addresses[1], "--bind-health", addresses[2]}
+	return m, nil
 }
 
 func (m *machine) start(program string) error {

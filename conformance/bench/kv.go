@@ -38,26 +38,40 @@ func randomBytes(size int) []byte {
 
 // populate stores values in about the order of their keys.
 func populate(c *cluster, keys int, newValue func() []byte) (dataset, error) {
-	data := dataset{make([]uint32, keys), make([]int64, keys)}
 	connection, err := c.connect()
 	if err != nil {
-		return data, err
+		return dataset{}, err
 	}
-	return data, parallel(context.Background(), loaders, func(ctx context.Context, loader int) error {
-		for first := loader * keysPerLoad; first < keys; first += loaders * keysPerLoad {
-			var puts []clientv3.Op
-			for i := first; i < min(first+keysPerLoad, keys); i++ {
-				value := newValue()
-				data.checksums[i] = crc32.ChecksumIEEE(value)
-				puts = append(puts, clientv3.OpPut(key(i), string(value)))
+	return putValues(connection, keys, keysPerLoad, newValue)
+}
+
+// putValues is populate with a given client and number of keys per transaction.
+func putValues(kv clientv3.KV, keys, perTxn int, newValue func() []byte, options ...clientv3.OpOption) (data dataset, err error) {
+	data.checksums = make([]uint32, keys)
+	data.revisions, err = commitAll(kv, keys, perTxn, func(i int) clientv3.Op {
+		value := newValue()
+		data.checksums[i] = crc32.ChecksumIEEE(value)
+		return clientv3.OpPut(key(i), string(value), options...)
+	})
+	return data, err
+}
+
+// commitAll commits count writes in transactions, and returns the revision of each write.
+func commitAll(kv clientv3.KV, count, perTxn int, write func(index int) clientv3.Op) ([]int64, error) {
+	revisions := make([]int64, count)
+	return revisions, parallel(context.Background(), loaders, func(ctx context.Context, loader int) error {
+		for first := loader * perTxn; first < count; first += loaders * perTxn {
+			var writes []clientv3.Op
+			for i := first; i < min(first+perTxn, count); i++ {
+				writes = append(writes, write(i))
 			}
 			ctx, cancel := context.WithTimeout(ctx, drainTimeout)
-			response, err := connection.Txn(ctx).Then(puts...).Commit()
+			response, err := kv.Txn(ctx).Then(writes...).Commit()
 			if cancel(); err != nil {
 				return err
 			}
-			for i := range puts {
-				data.revisions[first+i] = response.Header.Revision
+			for i := range writes {
+				revisions[first+i] = response.Header.Revision
 			}
 		}
 		return nil

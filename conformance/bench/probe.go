@@ -12,7 +12,11 @@ import (
 
 // metric returns the sum of the series whose name and labels start with prefix.
 func (n node) metric(prefix string) (float64, error) {
-	response, err := http.Get("http://" + n.Health + "/metrics")
+	return metricAt("http://"+n.Health, prefix)
+}
+
+func metricAt(url, prefix string) (float64, error) {
+	response, err := http.Get(url + "/metrics")
 	if err != nil {
 		return 0, err
 	}

@@ -53,6 +53,8 @@ type sample struct {
 	ResidentMiB float64 `json:",omitempty"`
 	// The memory row sets these, and no others.
 	RestartSeconds, LoadPeakMiB, RestartPeakMiB, AnonymousMiB float64 `json:",omitempty"`
+	// -breadth sets these, and no others. The rise is the peak minus the resident memory before the operation.
+	OperationMs, PeakMiB, RiseMiB float64 `json:",omitempty"`
 }
 
 func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
@@ -157,11 +159,16 @@ func settle(clusters []*cluster) {
 	for _, c := range clusters {
 		pids = append(pids, c.pids...)
 	}
-	defer unix.Sync()
+	awaitIdle(pids, time.Second)
+	unix.Sync()
+}
+
+// awaitIdle returns after the first window in which the processes have been idle.
+func awaitIdle(pids []int, window time.Duration) {
 	for start := time.Now(); time.Since(start) < settleTimeout; {
 		before := cpuSeconds(pids)
-		time.Sleep(time.Second)
-		if cpuSeconds(pids)-before < idleCoresMax {
+		time.Sleep(window)
+		if cpuSeconds(pids)-before < idleCoresMax*window.Seconds() {
 			return
 		}
 	}

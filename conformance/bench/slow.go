@@ -76,8 +76,8 @@ func reportSlowMembers(product) (failures error) {
 }
 
 // takeTurns returns the readings by product and round.
-func takeTurns(name string, products []product, measure func(product) ([]reading, error)) ([][][]reading, error) {
-	readings := make([][][]reading, len(products))
+func takeTurns[T any](name string, products []product, measure func(product) (T, error)) ([][]T, error) {
+	readings := make([][]T, len(products))
 	for round := range *rounds {
 		for turn := range products {
 			index := (round + turn) % len(products)

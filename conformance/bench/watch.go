@@ -73,7 +73,7 @@ func createWatchers(stream etcdserverpb.Watch_WatchClient, count int) error {
 }
 
 // watchRange opens a stream with one watch.
-func watchRange(ctx context.Context, connection *grpc.ClientConn, create *etcdserverpb.WatchCreateRequest) (etcdserverpb.Watch_WatchClient, error) {
+func watchRange(ctx context.Context, connection grpc.ClientConnInterface, create *etcdserverpb.WatchCreateRequest) (etcdserverpb.Watch_WatchClient, error) {
 	stream, err := etcdserverpb.NewWatchClient(connection).Watch(ctx, grpc.MaxCallRecvMsgSize(1<<30))
 	if err != nil {
 		return nil, err
