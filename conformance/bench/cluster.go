@@ -117,9 +117,14 @@ func (c *cluster) awaitVoters() error {
 	if err != nil {
 		return err
 	}
+	return awaitVoterCount(client, len(c.Nodes))
+}
+
+// awaitVoterCount waits until there are at least count members, and none is a learner.
+func awaitVoterCount(client *clientv3.Client, count int) error {
 	return retry(context.Background(), func(ctx context.Context) error {
 		list, err := client.MemberList(ctx)
-		if err == nil && (len(list.Members) < len(c.Nodes) || slices.ContainsFunc(list.Members, (*etcdserverpb.Member).GetIsLearner)) {
+		if err == nil && (len(list.Members) < count || slices.ContainsFunc(list.Members, (*etcdserverpb.Member).GetIsLearner)) {
 			return fmt.Errorf("not every node is a voter: %v", list.Members)
 		}
 		return err

@@ -109,16 +109,22 @@ func (c *cluster) purge(ctx context.Context, kv clientv3.KV, first, end int) err
 	if err == nil {
 		_, err = kv.Compact(ctx, response.Header.Revision, clientv3.WithCompactPhysical())
 	}
-	if err != nil || c.server == "etcd" {
+	if err != nil {
 		return err
 	}
-	return retry(ctx, func(context.Context) error {
-		backlog, err := c.Nodes[0].metric("netsy_compaction_backlog_bytes")
-		if err == nil && backlog > 0 {
-			return fmt.Errorf("%.0f bytes of compacted rows are not deleted yet", backlog)
-		}
-		return err
-	})
+	return retry(ctx, func(context.Context) error { return c.checkNoBacklog() })
+}
+
+// checkNoBacklog fails if netsy has not deleted all compacted rows yet.
+func (c *cluster) checkNoBacklog() error {
+	if c.server == "etcd" {
+		return nil
+	}
+	backlog, err := c.Nodes[0].metric("netsy_compaction_backlog_bytes")
+	if err == nil && backlog > 0 {
+		return fmt.Errorf("%.0f bytes of compacted rows are not deleted yet", backlog)
+	}
+	return err
 }
 
 // A nodeUsage is what the first node has used so far.
