@@ -54,6 +54,7 @@ type mode struct {
 
 var modes = []mode{
 	{[]string{"slow", "rounds", "seconds", "only", "baseline"}, reportSlowMembers},
+	{[]string{"breadth", "scale", "idle-length", "rounds", "only", "baseline", "config", "etcd-flags"}, reportBreadth},
 	{[]string{"sizes", "seconds", "memory-mib", "page-cache-mib", "random-bytes", "idle-snapshot", "config"}, reportSizes},
 	{[]string{"shrink", "rounds", "seconds", "config"}, reportShrink},
 	{[]string{"defrag", "defrag-oldest-first", "rounds", "only", "baseline", "config"}, reportDefrag},
