@@ -117,8 +117,8 @@ pub(crate) fn counts_as_removed(is_reported_as_removed: bool) -> bool {
     is_reported_as_removed && !is_mutant("StartsAsRemovedMember")
 }
 
-/// R31: whether a peer whose bucket is from after `peer_moves` has an earlier bucket than this node. Only the Primary can
-/// have written that peer's registration here, from what it knew, so the registration does not refute the peer's process.
-pub(super) fn has_earlier_bucket(peer_moves: Option<u64>, own_moves: u64) -> bool {
-    peer_moves.is_some_and(|moves| moves < own_moves) && !is_mutant("OldRegistrationRefuses")
+/// R31: whether a move lies between this node's bucket and that of a peer. The peer registers only in its own bucket, so an
+/// older registration in this one does not refute its process.
+pub(super) fn is_across_move(peer_moves: Option<u64>, own_moves: u64) -> bool {
+    peer_moves.is_some_and(|moves| moves != own_moves) && !is_mutant("OldRegistrationRefuses")
 }

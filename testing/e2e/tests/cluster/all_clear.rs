@@ -3,7 +3,9 @@
 use super::etcd_mode::members::{await_log, member, set_store};
 use super::metrics;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{netsy_only, retry};
+use netsy_e2e::{Kind, netsy_only, retry};
+use std::path::Path;
+use std::process::Command;
 
 /// Returns once every node has the report of each voter.
 async fn three_healthy_voters() -> Nodes {
@@ -106,9 +108,13 @@ async fn a_check_of_the_settings_refuses_a_bucket_that_the_database_does_not_bel
     }
 
     let data_dir = format!("--data-dir={}", server.data_dir().display());
-    let mut check = |store| {
-        set_store(&mut server, store);
-        server.command(&["config", "check", "--etcd", "--live", "--", "--name=solo", &data_dir])
+    let check = |store: &Path| {
+        let mut command = Command::new(Kind::Netsy.binary());
+        command.env_clear().env("NETSY_STORAGE_URL", format!("file://{}", store.display()));
+        let output =
+            command.args(["config", "check", "--etcd", "--live", "--", "--name=solo", &data_dir]).output().unwrap();
+        let report = String::from_utf8(output.stdout).unwrap();
+        if output.status.success() { Ok(report) } else { Err(report) }
     };
     check(&own).unwrap();
     for (store, reason) in [(&other, "does not hold"), (&empty, "does not hold"), (&missing, "does not exist")] {

@@ -167,12 +167,12 @@ impl Applicant<'_> {
     }
 
     /// Checks a peer under whose name the bucket has `stored` another process. The peer must report that it started
-    /// without the bucket, or with one that the cluster has left since (R31). Otherwise it has registered in a copy, or has
+    /// without the bucket, or uses the bucket on the other side of a move (R31). Otherwise it has registered in a copy, or has
     /// been replaced.
     async fn admit_unregistered(&self, stored: &Registration) -> Result<Admitted, NotAdmitted> {
         let registry = &self.node.registry;
         let moves = registry.store.newest().map_or(0, |manifest| manifest.moves());
-        let could_not_register = |peer: &Description| peer.unregistered || rules::has_earlier_bucket(peer.moves, moves);
+        let could_not_register = |peer: &Description| peer.unregistered || rules::is_across_move(peer.moves, moves);
         let Some(peer) = self.describe(stored).await.filter(could_not_register) else {
             let (peer, me) = self.names();
             return Err(NotAdmitted::Unregistered { peer, me, bucket: registry.store.describe() });
