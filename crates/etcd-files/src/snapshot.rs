@@ -177,7 +177,8 @@ fn users(auth: &AuthState) -> Items {
 
 fn roles(auth: &AuthState) -> Items {
     let stored = |name: &str| {
-        let stored = StoredRole { name: name.into(), permissions: auth.role(name).ok()?.permissions().to_vec() };
+        let stored =
+            StoredRole { name: name.into(), permissions: auth.role(name).ok()?.permissions().cloned().collect() };
         Some((name.into(), stored.encode_to_vec()))
     };
     auth.role_names().filter_map(stored).collect()

@@ -51,7 +51,8 @@ fn delete_superseded(h: &mut Harness, rows_max: usize) -> usize {
 /// Everything that a client can read.
 fn observe(auth: &AuthState) -> String {
     let users: Vec<_> = auth.user_names().map(|name| (name, auth.user(name))).collect();
-    let roles: Vec<_> = auth.role_names().map(|name| (name, auth.role(name).map(|role| role.permissions()))).collect();
+    let roles: Vec<_> =
+        auth.role_names().map(|name| (name, auth.role(name).map(|role| Vec::from_iter(role.permissions())))).collect();
     format!("{} {users:?} {roles:?}", auth.revision())
 }
 
@@ -91,7 +92,7 @@ fn with_inline_grants(h: &Harness) -> Harness {
         records.push((format!("user/{name}"), auth.user(name).expect("a user").encode_to_vec()));
     }
     for name in auth.role_names() {
-        let permissions = auth.role(name).expect("a role").permissions().to_vec();
+        let permissions = auth.role(name).expect("a role").permissions().cloned().collect();
         records.push((format!("role/{name}"), record::Role { create_revision: 1, permissions }.encode_to_vec()));
     }
 
@@ -170,7 +171,10 @@ fn the_conversion_of_an_imported_role_keeps_repeated_ranges() {
     let mutations = vec![Record { name: b"role/app", value: &value }.into()];
     h.store.apply(Arc::new(Entry { index, term: h.term, time: UnixMillis(7), revision, mutations })).expect("apply");
     commit(&mut h, &grant("app", 0, "c", "")).expect("a valid change");
-    assert_eq!(h.store.auth().role("app").expect("the role").permissions()[..2], permissions);
+    assert_eq!(
+        Vec::from_iter(h.store.auth().role("app").expect("the role").permissions().take(2).cloned()),
+        permissions
+    );
 }
 
 #[test]

@@ -37,13 +37,14 @@ impl Caller {
 
 /// The roles of a caller that does not have the root role.
 struct Limited<'a> {
-    state: &'a AuthState,
-    roles: &'a [String],
+    names: &'a [String],
+    /// Those that exist.
+    roles: Arc<[Arc<Role>]>,
 }
 
 impl Limited<'_> {
     fn roles(&self) -> impl Iterator<Item = &Role> {
-        self.roles.iter().filter_map(|name| self.state.role(name).ok())
+        self.roles.iter().map(Arc::as_ref)
     }
 
     /// Whether the union of the roles' spans contains `start` and all keys from there to `end`.
@@ -96,17 +97,26 @@ impl Limited<'_> {
 impl AuthState {
     /// `None` if the caller may do everything.
     fn limits(&self, caller: &Caller) -> Result<Option<Limited<'_>>, AuthError> {
-        let roles: &[String] = match caller {
+        let (name, user) = match caller {
             _ if !self.is_enabled() => return Ok(None),
             Caller::Node => return Ok(None),
             Caller::Anonymous => return Err(AuthError::UserEmpty),
-            Caller::Certified(user) => self.user(user).map_or(&[], |user| &user.roles),
-            Caller::Token { user, revision } => match self.user(user) {
-                Ok(user) if *revision >= user.password_revision.max(self.settings.enabled_revision) => &user.roles,
+            Caller::Certified(name) => match self.user(name) {
+                Ok(user) => (name, user),
+                Err(_) => return Ok(Some(Limited { names: &[], roles: Arc::default() })),
+            },
+            Caller::Token { user: name, revision } => match self.user(name) {
+                Ok(user) if *revision >= user.password_revision.max(self.settings.enabled_revision) => (name, user),
                 _ => return Err(AuthError::InvalidToken),
             },
         };
-        Ok(roles.iter().all(|role| role != ROOT).then_some(Limited { state: self, roles }))
+
+        let names = &user.roles;
+        let look_up = || {
+            let roles = names.iter().filter_map(|name| self.roles.get(name.as_str()).cloned());
+            names.iter().all(|name| name != ROOT).then(|| roles.collect())
+        };
+        Ok(self.held_roles.of(name, look_up).map(|roles| Limited { names, roles }))
     }
 
     /// Requires any authenticated caller.
@@ -121,7 +131,7 @@ impl AuthState {
 
     /// Requires `role` or the root role.
     pub fn require_role(&self, caller: &Caller, role: &str) -> Result<(), AuthError> {
-        let lacks = self.limits(caller)?.is_some_and(|limits| limits.roles.iter().all(|held| held != role));
+        let lacks = self.limits(caller)?.is_some_and(|limits| limits.names.iter().all(|held| held != role));
         if lacks { Err(AuthError::PermissionDenied) } else { Ok(()) }
     }
 

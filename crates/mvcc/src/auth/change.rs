@@ -128,14 +128,13 @@ impl AuthState {
                 let has_keys = matches!(range_end[..], [] | [0]) || key < range_end;
                 ensure(!key.is_empty() && has_keys, AuthError::InvalidManagement)?;
                 let role = self.role(name)?;
-                let replaced: Vec<_> = offsets_of(role.permissions(), key, range_end).collect();
+                let replaced: Vec<_> = role.numbers_of(key, range_end).collect();
                 role.change_records(name, &replaced, Some(permission), revision)
             }
             AuthChange::RevokePermission { role: name, key, range_end } => {
                 let role = self.role(name)?;
-                let at =
-                    offsets_of(role.permissions(), key, range_end).next().ok_or(AuthError::PermissionNotGranted)?;
-                role.change_records(name, &[at], None, revision)
+                let number = role.numbers_of(key, range_end).next().ok_or(AuthError::PermissionNotGranted)?;
+                role.change_records(name, &[number], None, revision)
             }
         };
 
@@ -154,10 +153,4 @@ fn without_role(user: &User, role: &String) -> Option<User> {
     let mut user = user.clone();
     user.roles.remove(at);
     Some(user)
-}
-
-/// Where the permissions for exactly this range are.
-fn offsets_of(permissions: &[Permission], key: &Bytes, range_end: &Bytes) -> impl Iterator<Item = usize> {
-    let offsets = permissions.iter().enumerate();
-    offsets.filter(move |(_, other)| (&other.key, &other.range_end) == (key, range_end)).map(|(at, _)| at)
 }

@@ -7,6 +7,7 @@ mod access;
 mod change;
 mod error;
 mod grant_name;
+mod held_roles;
 mod records;
 mod role;
 mod state;

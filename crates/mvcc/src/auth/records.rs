@@ -63,29 +63,28 @@ impl AuthState {
 }
 
 impl Role {
-    /// The records that remove the permissions at the ascending offsets `removed`, and then add `added`. `revision` is the
+    /// The records that remove the permissions with the ascending numbers `removed`, and then add `added`. `revision` is the
     /// auth revision of the change.
     pub(super) fn change_records(
         &self,
         name: &str,
-        removed: &[usize],
+        removed: &[u64],
         added: Option<&Permission>,
         revision: u64,
     ) -> Records {
-        let create_revision = self.record.create_revision;
+        let create_revision = self.create_revision;
         let grant = |number, permission: &Permission| {
             let value = record::Role { create_revision: revision, permissions: vec![permission.clone()] };
             (grant_name::permission(name, number), value.encode_to_vec())
         };
 
-        if !self.numbers.is_empty() || self.permissions().is_empty() {
-            let next = self.numbers.iter().max().map_or(0, |last| last.saturating_add(1));
-            let removed = removed.iter().filter_map(|&at| self.numbers.get(at));
-            let removed = removed.map(|&number| (grant_name::permission(name, number), vec![]));
+        if !self.has_inline_permissions() {
+            let next = self.recorded_numbers().next_back().map_or(0, |last| last.saturating_add(1));
+            let removed = removed.iter().map(|&number| (grant_name::permission(name, number), vec![]));
             return removed.chain(added.map(|permission| grant(next, permission))).collect();
         }
 
-        let kept = self.permissions().iter().enumerate().filter(|(at, _)| removed.binary_search(at).is_err());
+        let kept = self.numbered().filter(|(number, _)| removed.binary_search(number).is_err());
         let mut permissions: Vec<_> = kept.map(|(_, permission)| permission.clone()).collect();
         if let Some(added) = added {
             permissions.insert(permissions.partition_point(|other| other.key <= added.key), added.clone());
@@ -100,7 +99,7 @@ impl Role {
     /// The records that delete the role. Its own comes last: rows are deleted in this order, and a permission without its
     /// role cannot be loaded.
     pub(super) fn deletion_records(&self, name: &str) -> Records {
-        let grants = self.numbers.iter().map(|&number| (grant_name::permission(name, number), vec![]));
+        let grants = self.recorded_numbers().map(|number| (grant_name::permission(name, number), vec![]));
         grants.chain([role_record(name, None)]).collect()
     }
 }

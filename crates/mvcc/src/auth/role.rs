@@ -4,7 +4,8 @@ use bytes::Bytes;
 use netsy_api::authpb::Permission;
 use netsy_api::authpb::permission::Type;
 use netsy_api::record;
-use std::sync::OnceLock;
+use rpds::RedBlackTreeMapSync;
+use std::sync::{Arc, OnceLock};
 
 /// The exclusive end of a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,26 +55,36 @@ impl Spans {
     }
 }
 
-/// A named set of permissions.
+/// A named set of permissions. A clone shares them, so that a grant does not copy the others.
 #[derive(Clone, Debug)]
 pub struct Role {
-    /// With all permissions, whether they are inline or in grant records.
-    pub(super) record: record::Role,
-    /// The number of each permission's grant record. Empty if the permissions are inline.
-    pub(super) numbers: Vec<u64>,
+    pub(super) create_revision: u64,
+    /// By key, and then by the number of the grant record or the place among the inline permissions.
+    permissions: RedBlackTreeMapSync<(Bytes, u64), Permission>,
+    /// The key of each grant record. Empty if the permissions are inline.
+    recorded_keys: RedBlackTreeMapSync<u64, Bytes>,
     /// The readable and the writable keys. Merged on first use, because loading a role changes it once for each grant.
-    spans: OnceLock<[Spans; 2]>,
+    spans: OnceLock<Arc<[Spans; 2]>>,
 }
 
 impl PartialEq for Role {
     fn eq(&self, other: &Self) -> bool {
-        self.record == other.record && self.numbers == other.numbers
+        self.create_revision == other.create_revision
+            && self.permissions == other.permissions
+            && self.recorded_keys == other.recorded_keys
     }
 }
 
 impl Role {
     pub(super) fn new(record: record::Role) -> Self {
-        Self { record, numbers: Vec::new(), spans: OnceLock::new() }
+        let inline =
+            (0..).zip(record.permissions).map(|(place, permission)| ((permission.key.clone(), place), permission));
+        Self {
+            create_revision: record.create_revision,
+            permissions: inline.collect(),
+            recorded_keys: RedBlackTreeMapSync::default(),
+            spans: OnceLock::new(),
+        }
     }
 
     pub(super) fn readable(&self) -> &Spans {
@@ -86,40 +97,53 @@ impl Role {
 
     fn spans(&self) -> &[Spans; 2] {
         self.spans.get_or_init(|| {
-            [Type::Read, Type::Write].map(|only| {
+            Arc::new([Type::Read, Type::Write].map(|only| {
                 let types = [only as i32, Type::Readwrite as i32];
-                Spans::merge(self.permissions().iter().filter(|permission| types.contains(&permission.perm_type)))
-            })
+                Spans::merge(self.permissions().filter(|permission| types.contains(&permission.perm_type)))
+            }))
         })
     }
 
     pub(super) fn has_inline_permissions(&self) -> bool {
-        self.numbers.len() != self.record.permissions.len()
+        self.recorded_keys.size() != self.permissions.size()
     }
 
-    /// Adds the permission of a grant record. Permissions with the same key are in the order of their numbers.
+    /// Adds the permission of a grant record, or replaces it.
     pub(super) fn insert(&mut self, number: u64, permission: Permission) {
-        let permissions = &mut self.record.permissions;
-        let first = permissions.partition_point(|other| other.key < permission.key);
-        let end = permissions.partition_point(|other| other.key <= permission.key);
-        let at = first + self.numbers[first..end].partition_point(|&other| other < number);
-        permissions.insert(at, permission);
-        self.numbers.insert(at, number);
+        self.remove(number);
+        self.recorded_keys.insert_mut(number, permission.key.clone());
+        self.permissions.insert_mut((permission.key.clone(), number), permission);
         self.spans.take();
     }
 
     /// Removes the permission of a grant record.
     pub(super) fn remove(&mut self, number: u64) {
-        if let Some(at) = self.numbers.iter().position(|&other| other == number) {
-            self.record.permissions.remove(at);
-            self.numbers.remove(at);
+        if let Some(key) = self.recorded_keys.get(&number).cloned() {
+            self.permissions.remove_mut(&(key, number));
+            self.recorded_keys.remove_mut(&number);
             self.spans.take();
         }
     }
 
     /// As they were granted, sorted by key.
-    pub fn permissions(&self) -> &[Permission] {
-        &self.record.permissions
+    pub fn permissions(&self) -> impl Iterator<Item = &Permission> {
+        self.permissions.values()
+    }
+
+    /// The permissions with their numbers, sorted by key.
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (u64, &Permission)> {
+        self.permissions.iter().map(|((_, number), permission)| (*number, permission))
+    }
+
+    /// The numbers of the permissions for exactly this range, in ascending order.
+    pub(super) fn numbers_of(&self, key: &Bytes, range_end: &Bytes) -> impl Iterator<Item = u64> {
+        let with_key = self.permissions.range((key.clone(), 0)..=(key.clone(), u64::MAX));
+        with_key.filter(move |(_, permission)| permission.range_end == *range_end).map(|((_, number), _)| *number)
+    }
+
+    /// The numbers of the grant records, in ascending order.
+    pub(super) fn recorded_numbers(&self) -> impl DoubleEndedIterator<Item = u64> {
+        self.recorded_keys.keys().copied()
     }
 }
 

@@ -1,14 +1,15 @@
 //! The auth state, and how system records change it.
 
+use super::held_roles::HeldRoles;
 use super::{AuthError, Role, grant_name};
 use crate::system_records::{RecordError, decode};
 use bytes::Bytes;
 use netsy_api::ids::Position;
 use netsy_api::log::{Mutation, Record};
 use netsy_api::record::{self, AuthSettings, User};
+use rpds::RedBlackTreeMapSync;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// The name of the record with the auth settings.
@@ -18,20 +19,27 @@ pub const USER_PREFIX: &str = "user/";
 /// Precedes a role's name in the name of its record.
 pub const ROLE_PREFIX: &str = "role/";
 
-/// All users and roles at one point of the log.
+/// All users and roles at one point of the log. A clone shares them, so that a change does not copy the others.
 #[derive(Clone, PartialEq)]
 pub struct AuthState {
     pub(super) settings: AuthSettings,
-    pub(super) users: BTreeMap<Arc<str>, Arc<User>>,
-    pub(super) roles: BTreeMap<Arc<str>, Arc<Role>>,
+    pub(super) users: RedBlackTreeMapSync<Arc<str>, Arc<User>>,
+    pub(super) roles: RedBlackTreeMapSync<Arc<str>, Arc<Role>>,
     /// The row of each live record.
-    rows: BTreeMap<Bytes, Position>,
+    rows: RedBlackTreeMapSync<Bytes, Position>,
+    pub(super) held_roles: HeldRoles,
 }
 
 impl Default for AuthState {
     fn default() -> Self {
         let settings = AuthSettings { revision: 1, ..AuthSettings::default() };
-        Self { settings, users: BTreeMap::new(), roles: BTreeMap::new(), rows: BTreeMap::new() }
+        Self {
+            settings,
+            users: Default::default(),
+            roles: Default::default(),
+            rows: Default::default(),
+            held_roles: HeldRoles::default(),
+        }
     }
 }
 
@@ -41,8 +49,8 @@ impl fmt::Debug for AuthState {
         f.debug_struct("AuthState")
             .field("enabled", &self.is_enabled())
             .field("revision", &self.revision())
-            .field("users", &self.users.keys())
-            .field("roles", &self.roles.keys())
+            .field("users", &Vec::from_iter(self.user_names()))
+            .field("roles", &Vec::from_iter(self.role_names()))
             .finish_non_exhaustive()
     }
 }
@@ -96,6 +104,7 @@ impl AuthState {
         Record { name, value }: Record<'_>,
         row: Position,
     ) -> Result<Option<Position>, RecordError> {
+        self.held_roles = HeldRoles::default();
         let text = std::str::from_utf8(name).unwrap_or_default();
         if text == SETTINGS {
             self.settings = decode(value)?.ok_or(RecordError::SettingsDeleted)?;
@@ -113,7 +122,7 @@ impl AuthState {
                 set_role(Arc::make_mut(user), role, !value.is_empty());
             }
         } else if let Some((role, number)) = grant_name::parse_permission(text) {
-            self.apply_permission(role, number, value, self.rows.contains_key(name))?;
+            self.apply_permission(role, number, value)?;
         } else if (Record { name, value }) != Record::NO_OP {
             return Err(RecordError::UnknownKind);
         }
@@ -123,10 +132,16 @@ impl AuthState {
 
     /// Returns the row that it replaces.
     pub(crate) fn set_row(&mut self, Record { name, value }: Record<'_>, row: Position) -> Option<Position> {
-        if value.is_empty() { self.rows.remove(name) } else { self.rows.insert(Bytes::copy_from_slice(name), row) }
+        let replaced = self.rows.get(name).copied();
+        if value.is_empty() {
+            self.rows.remove_mut(name);
+        } else {
+            self.rows.insert_mut(Bytes::copy_from_slice(name), row);
+        }
+        replaced
     }
 
-    fn apply_permission(&mut self, role: &str, number: u64, value: &[u8], replaces: bool) -> Result<(), RecordError> {
+    fn apply_permission(&mut self, role: &str, number: u64, value: &[u8]) -> Result<(), RecordError> {
         let granted = decode::<record::Role>(value)?.map(|record| <[_; 1]>::try_from(record.permissions));
         let granted = granted.transpose().map_err(|_| RecordError::PermissionCount)?;
         let Some(role) = self.roles.get_mut(role).filter(|role| !role.has_inline_permissions()) else {
@@ -136,11 +151,9 @@ impl AuthState {
             };
         };
         let role = Arc::make_mut(role);
-        if replaces {
-            role.remove(number);
-        }
-        if let Some([permission]) = granted {
-            role.insert(number, permission);
+        match granted {
+            Some([permission]) => role.insert(number, permission),
+            None => role.remove(number),
         }
         Ok(())
     }
@@ -148,7 +161,7 @@ impl AuthState {
     /// The roles that grant records give to `user`, in order.
     pub(super) fn recorded_roles(&self, user: &str) -> impl Iterator<Item = &str> {
         let prefix = grant_name::user_role(user, "");
-        let records = self.rows.range::<[u8], _>((Bound::Included(prefix.as_bytes()), Bound::Unbounded));
+        let records = self.rows.range(Bytes::from(prefix.clone())..);
         records.map_while(move |(name, _)| std::str::from_utf8(name.strip_prefix(prefix.as_bytes())?).ok())
     }
 }
@@ -161,9 +174,9 @@ fn set_role(user: &mut User, role: &str, granted: bool) {
     }
 }
 
-fn set<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, name: &str, value: Option<T>) {
+fn set<T>(map: &mut RedBlackTreeMapSync<Arc<str>, Arc<T>>, name: &str, value: Option<T>) {
     match value {
-        Some(value) => map.insert(name.into(), Arc::new(value)),
-        None => map.remove(name),
-    };
+        Some(value) => map.insert_mut(name.into(), Arc::new(value)),
+        None => _ = map.remove_mut(name),
+    }
 }

@@ -88,7 +88,7 @@ pub(crate) async fn query(service: &Service, cx: &RequestContext, request: Reque
             let everything = Permission { perm_type, key: Bytes::new(), range_end: Bytes::from_static(&[0]) };
             Body::of(&AuthRoleGetResponse {
                 header,
-                perm: if get.role == ROOT { vec![everything] } else { granted.to_vec() },
+                perm: if get.role == ROOT { vec![everything] } else { granted.cloned().collect() },
             })
         }
         other => return Err(not_served(&other)),
