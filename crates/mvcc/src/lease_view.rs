@@ -98,17 +98,23 @@ impl Store {
 
     /// The keys attached to a lease at the visible revision, in order.
     pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
-        let at_head = self.lessor.get(id).into_iter().flat_map(|l| l.keys.iter().map(|k| &**k));
         let in_flight = self.pending.iter().flat_map(|p| p.entry.mutations.iter()).filter_map(|m| match m {
             Mutation::Put { key, .. } | Mutation::Delete { key } => Some(&**key),
             _ => None,
         });
-        let candidates: BTreeSet<&[u8]> = at_head.chain(in_flight).collect();
-        let is_attached = |key: &[u8]| {
+        let in_flight: BTreeSet<&[u8]> = in_flight.collect();
+
+        // Any other key is attached at the visible revision if it is at the head.
+        let at_head = self.lessor.get(id).into_iter().flat_map(|lease| lease.keys.iter().map(|key| &**key));
+        let mut keys: Vec<&[u8]> = at_head.filter(|key| !in_flight.contains(key)).collect();
+        let is_attached = |key: &&[u8]| {
             let version = self.index.get(key).and_then(|versions| versions.at(self.visible.revision));
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
-        candidates.into_iter().filter(|key| is_attached(key)).map(Bytes::copy_from_slice).collect()
+        keys.extend(in_flight.into_iter().filter(is_attached));
+        // This merges the two sorted runs.
+        keys.sort();
+        keys.into_iter().map(Bytes::copy_from_slice).collect()
     }
 
     /// The number of leases at the head.
