@@ -208,9 +208,56 @@ pub struct RowMeta<W> {
 
 impl<W> RowMeta<W> {
     /// The same row with its effect in another form.
-    pub fn with<V>(self, what: V) -> RowMeta<V> {
-        let Self { position, index, term, time, revision, sub, what: _ } = self;
+    pub fn with<V>(&self, what: V) -> RowMeta<V> {
+        let Self { position, index, term, time, revision, sub, what: _ } = *self;
         RowMeta { position, index, term, time, revision, sub, what }
+    }
+}
+
+/// The effect of a row, borrowed.
+#[derive(Clone, Copy, Debug)]
+pub enum RowMutation<'a> {
+    /// A put of a key.
+    Put {
+        /// The key.
+        key: &'a [u8],
+        /// As in [`Mutation::Put`].
+        create_revision: Revision,
+        /// As in [`Mutation::Put`].
+        version: i64,
+        /// As in [`Mutation::Put`].
+        lease: LeaseId,
+        /// The value's length.
+        value_bytes: u32,
+        /// The value, if it was requested.
+        value: Option<&'a [u8]>,
+    },
+    /// A deletion of a key.
+    Delete {
+        /// The key.
+        key: &'a [u8],
+    },
+    /// Any other mutation.
+    Other(&'a Mutation),
+}
+
+impl RowMutation<'_> {
+    /// The same effect, as a reader sees it who has not requested values.
+    #[must_use]
+    pub fn without_value(mut self) -> Self {
+        if let Self::Put { value, .. } = &mut self {
+            *value = None;
+        }
+        self
+    }
+
+    /// As [`Mutation::payload_bytes`].
+    pub fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Put { key, value_bytes, .. } => key.len() + *value_bytes as usize,
+            Self::Delete { key } => key.len(),
+            Self::Other(mutation) => mutation.payload_bytes(),
+        }
     }
 }
 

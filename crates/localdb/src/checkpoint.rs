@@ -14,7 +14,7 @@
 //! after a restart.
 
 use crate::connection::{
-    FRAME_HEADER_BYTES, LOW_THRESHOLDS, PAGE_BYTES, PREALLOCATED_FRAMES, Role, WAL_HEADER_BYTES, checkpoint_passive,
+    FRAME_HEADER_BYTES, LOW_THRESHOLDS, PAGE_BYTES, PREALLOCATED_BYTES, PREALLOCATED_FRAMES, Role, checkpoint_passive,
     checkpoint_restart, grow_wal_index, open, sync_database,
 };
 use crate::data_dir::DataDir;
@@ -254,8 +254,7 @@ pub(crate) fn preallocate_wal(conn: &Connection, database: &Path) -> Result<(), 
     const DOING: &str = "freeing space in";
     let wal = DataDir::companion(database, "-wal");
     let frame_bytes = PAGE_BYTES + FRAME_HEADER_BYTES;
-    files::extend_with_zeros(&wal, WAL_HEADER_BYTES + PREALLOCATED_FRAMES * frame_bytes)
-        .map_err(|e| Error::io(&wal, DOING, e))?;
+    files::extend_with_zeros(&wal, PREALLOCATED_BYTES).map_err(|e| Error::io(&wal, DOING, e))?;
     if LOW_THRESHOLDS {
         return Ok(()); // The power-loss VFS does not track shared memory.
     }
@@ -327,6 +326,23 @@ mod tests {
         }
         drop(writer);
         assert!(wal.metadata().expect("its length").len() > 0, "the next start finds its room");
+    }
+
+    #[test]
+    fn a_shrink_returns_the_wal_to_its_preallocated_size() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut writer, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
+        let wal_bytes = || dir.path().join("db.sqlite3-wal").metadata().expect("its length").len();
+        writer.set_note("large", &vec![1; PREALLOCATED_BYTES as usize]).expect("a note");
+        assert!(wal_bytes() > PREALLOCATED_BYTES);
+
+        let began = Instant::now();
+        while !writer.shrink_files().expect("a step") {
+            assert!(began.elapsed() < Duration::from_secs(60), "the WAL stays long");
+            // A step's commit must not overtake each checkpoint.
+            std::thread::sleep(began.elapsed());
+        }
+        assert_eq!(wal_bytes(), PREALLOCATED_BYTES);
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub(crate) const PREALLOCATED_FRAMES: u64 = if LOW_THRESHOLDS { 200 } else { 7_5
 /// The sizes of a frame's header and of the WAL's header.
 pub(crate) const FRAME_HEADER_BYTES: u64 = 24;
 pub(crate) const WAL_HEADER_BYTES: u64 = 32;
+/// The size of a WAL with those frames.
+pub(crate) const PREALLOCATED_BYTES: u64 = WAL_HEADER_BYTES + PREALLOCATED_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
 /// The size to which a reset truncates a larger WAL. A large entry or a long read can grow it beyond this.
 pub(crate) const WAL_BYTES_LIMIT: u64 = WAL_HEADER_BYTES + 4 * PREALLOCATED_FRAMES * (PAGE_BYTES + FRAME_HEADER_BYTES);
 
@@ -56,6 +58,7 @@ pub(crate) fn open_unconfigured(path: &Path, vfs: Option<&str>, role: Role) -> R
     // Only an external tool can hold a conflicting lock, briefly, for a checkpoint or a vacuum.
     conn.busy_timeout(Duration::from_secs(5)).map_err(failed)?;
     conn.set_prepared_statement_cache_capacity(32);
+    crate::row_visitor::register(&conn).map_err(failed)?;
     Ok(conn)
 }
 

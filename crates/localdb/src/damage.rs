@@ -11,9 +11,6 @@ pub(crate) enum Damage {
     ValueChecksum(Position),
     #[error("column {column} holds {found:?} instead of an integer")]
     NotInteger { column: usize, found: Type },
-    /// Boxed, because every read of a column returns this type.
-    #[error("{0}")]
-    UnreadableColumn(Box<rusqlite::Error>),
     #[error("row {row} lacks a column that kind {kind} requires")]
     MissingColumn { row: Position, kind: i64 },
     #[error("row {row}: kind {kind} is not known")]

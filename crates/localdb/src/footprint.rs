@@ -2,6 +2,7 @@
 
 use crate::connection::PAGE_BYTES;
 use crate::row_codec::Columns;
+use crate::row_visitor::runs;
 use crate::{Error, Readers};
 use netsy_api::ids::Position;
 
@@ -37,6 +38,11 @@ impl Readers {
         self.shared().inventory.read().state.footprint
     }
 
+    /// The number of rows. Reads nothing.
+    pub fn row_count(&self) -> u64 {
+        self.shared().inventory.read().positions().len()
+    }
+
     /// By how much deleting these rows lowers [`footprint`](Self::footprint). Reads no values of keys.
     pub fn footprint_of(&self, mut rows: Vec<Position>) -> Result<u64, Error> {
         // Callers pass rows in deletion order. Sorting lets one walk read each run of adjacent rows.
@@ -52,6 +58,6 @@ impl Readers {
                 Ok(bytes)
             })
         };
-        rows.chunk_by(|row, next| row.next() == *next).map(of_run).sum()
+        runs(&rows).map(of_run).sum()
     }
 }

@@ -7,7 +7,8 @@ use crate::Error;
 use crate::checksum::RowId;
 use crate::damage::Damage;
 use crate::progress::{TermRun, term_at};
-use crate::row_codec::{Columns, SELECT_KEYS};
+use crate::row_codec::Columns;
+use crate::row_visitor::visit_rows;
 use crate::state::State;
 use netsy_api::ids::Position;
 use roaring::RoaringTreemap;
@@ -53,13 +54,12 @@ impl Inventory {
         mut tally: Tally,
         first: i64,
     ) -> Result<Self, Error> {
-        let failed = |e| Error::sqlite(path, "verifying", e);
-        let mut select = conn.prepare(SELECT_KEYS).map_err(failed)?;
-        let mut rows = select.query([first, i64::MAX]).map_err(failed)?;
-        while let Some(row) = rows.next().map_err(failed)? {
-            let (columns, checksum) = Columns::verified(row, false).map_err(|detail| Error::damaged(path, detail))?;
-            tally.add(&columns, checksum);
-        }
+        let visited = visit_rows(conn, first..=i64::MAX, false, |row, checksum| {
+            tally.add(row, checksum);
+            Ok(true)
+        });
+        visited.map_err(|e| Error::sqlite(path, "verifying", e))?.map_err(|detail| Error::damaged(path, detail))?;
+
         let Tally { positions, digest, footprint } = tally;
         let expected = state.row_digest;
         if digest != expected {

@@ -60,7 +60,7 @@ pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
         let mut rows = select.query([]).map_err(failed)?;
         let mut next_report = Instant::now();
         while let Some(row) = rows.next().map_err(failed)? {
-            let row = Columns::read(row, true).and_then(|columns| columns.to_row());
+            let row = Columns::read(|column| row.get_ref_unwrap(column), true).and_then(|columns| columns.to_row());
             let row = row.map_err(|detail| Error::damaged(writer.path(), detail))?;
 
             if Instant::now() >= next_report {

@@ -3,7 +3,9 @@
 use crate::Error;
 use crate::connection::{self, PAGE_BYTES, Role};
 use crate::damage::Damage;
-use crate::row_codec::{RowHead, SELECT_VALUE};
+use crate::row_batch::{RowBatch, RowMeta};
+use crate::row_codec::RowHead;
+use crate::row_visitor::runs;
 use crate::shared::Shared;
 use crate::state::State;
 use bytes::Bytes;
@@ -61,8 +63,12 @@ impl Readers {
     pub fn value(&self, at: Position) -> Result<Option<Bytes>, Error> {
         let pooled = self.acquire()?;
         self.confirming(|end| {
-            let mut select = pooled.prepare_cached(SELECT_VALUE).map_err(|e| self.failed("reading a value from", e))?;
-            self.read_value(&mut select, at, end)
+            let mut found = None;
+            self.read_values(&pooled, &[at], end, |value| {
+                found = value;
+                false
+            })?;
+            Ok(found)
         })
     }
 
@@ -72,13 +78,14 @@ impl Readers {
     /// are fastest.
     pub fn values(&self, at: &[Position], bytes_max: usize) -> Result<Vec<Option<Bytes>>, Error> {
         self.in_transaction(|conn, end| {
-            let mut select = conn.prepare_cached(SELECT_VALUE).map_err(|e| self.failed("reading values from", e))?;
             let mut values = Vec::with_capacity(at.len().min(VALUES_EXPECTED));
             let mut bytes = 0;
-            for &position in at {
-                let value = self.read_value(&mut select, position, end)?;
-                bytes += value.as_ref().map_or(0, Bytes::len);
-                values.push(value);
+            for run in runs(at) {
+                self.read_values(conn, run, end, |value| {
+                    bytes += value.as_ref().map_or(0, Bytes::len);
+                    values.push(value);
+                    bytes < bytes_max
+                })?;
                 if bytes >= bytes_max {
                     break;
                 }
@@ -105,6 +112,30 @@ impl Readers {
                 Ok(rows.len() < rows_max && bytes < bytes_max)
             })?;
             Ok(rows)
+        })
+    }
+
+    /// Lends the rows after `after` to `each`, with their values and in order, until it returns false. It collects what it needs
+    /// in the state that `begin` returns, because a read may have to start again.
+    pub fn collect_after<T>(
+        &self,
+        after: Position,
+        begin: impl Fn() -> T,
+        mut each: impl FnMut(&mut T, RowMeta<'_>) -> bool,
+    ) -> Result<T, Error> {
+        let pooled = self.acquire()?;
+        self.confirming(|end| {
+            let mut state = begin();
+            self.walk(&pooled, after.next()..=end, true, |row, _| row.lend(|row| each(&mut state, row)))?;
+            Ok(state)
+        })
+    }
+
+    /// Like [`rows_after`](Self::rows_after), without an allocation for each row.
+    pub fn batch_after(&self, after: Position, rows_max: usize, bytes_max: usize) -> Result<RowBatch, Error> {
+        self.collect_after(after, RowBatch::preallocated, |batch, row| {
+            batch.push(row);
+            batch.len() < rows_max && batch.bytes() < bytes_max
         })
     }
 

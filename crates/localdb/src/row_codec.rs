@@ -15,7 +15,7 @@ use crate::checksum::{self, RowId};
 use crate::damage::Damage;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
-use netsy_api::log::{AlarmKind, Entry, Mutation, Record, Row};
+use netsy_api::log::{AlarmKind, Entry, Mutation, Record, Row, RowMeta, RowMutation};
 use rusqlite::types::ValueRef;
 use rusqlite::{CachedStatement, params};
 
@@ -32,23 +32,9 @@ pub(crate) const INSERT: &str = "INSERT INTO rows (position, idx, term, time_ms,
      create_revision, version, lease, checksum, value_checksum, value) \
      VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 
-/// A query whose columns are in the order that [`Columns::read`] expects.
-macro_rules! select {
-    ($rest:literal) => {
-        concat!(
-            "SELECT position, idx, term, time_ms, revision, sub, kind, key, create_revision, version, lease, length(value), ",
-            $rest,
-            " ORDER BY position"
-        )
-    };
-}
-/// Leaves out all values but those of system records.
-pub(crate) const SELECT_KEYS: &str =
-    select!("CASE version WHEN 0 THEN value END, checksum, value_checksum FROM rows WHERE position BETWEEN ? AND ?");
-pub(crate) const SELECT_VALUES: &str =
-    select!("value, checksum, value_checksum FROM rows WHERE position BETWEEN ? AND ?");
-pub(crate) const SELECT_VALUE: &str = "SELECT idx, term, value_checksum, value FROM rows WHERE position = ?1";
-pub(crate) const SELECT_SCHEMA_1: &str = select!("value FROM rows");
+/// The columns are in the order that [`Columns::read`] expects.
+pub(crate) const SELECT_SCHEMA_1: &str = "SELECT position, idx, term, time_ms, revision, sub, kind, key, create_revision, \
+     version, lease, length(value), value FROM rows ORDER BY position";
 
 /// The columns that every kind of row has.
 #[derive(Clone, Copy)]
@@ -161,14 +147,27 @@ impl<'a> Columns<'a> {
         checksum::of_row(self.key, columns)
     }
 
-    /// Decodes a row without verifying it.
-    pub(crate) fn read(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<Self, Damage> {
-        let optional = |column| row.get_ref(column).ok()?.as_i64().ok();
-        let blob = |column| row.get_ref(column).ok()?.as_blob().ok();
+    /// Decodes a row without verifying it. `cell` returns the column of that number.
+    pub(crate) fn read(cell: impl Fn(usize) -> ValueRef<'a>, with_value: bool) -> Result<Self, Damage> {
+        let required = |column| number(cell(column), column);
+        let optional = |column| cell(column).as_i64().ok();
+        let blob = |column| match cell(column) {
+            ValueRef::Blob(bytes) => Some(bytes),
+            _ => None,
+        };
+
+        let head = RowHead {
+            position: Position(required(0)? as u64),
+            index: LogIndex(required(1)? as u64),
+            term: Term(required(2)? as u64),
+            time: UnixMillis(required(3)?),
+            revision: Revision(required(4)?),
+            sub: required(5)? as u32,
+        };
         let version = optional(9);
         Ok(Self {
-            head: read_head(row)?,
-            kind: number(row, 6)?,
+            head,
+            kind: required(6)?,
             key: blob(7),
             create_revision: optional(8),
             version,
@@ -178,11 +177,11 @@ impl<'a> Columns<'a> {
         })
     }
 
-    /// Decodes and verifies a row; also returns its checksum.
-    pub(crate) fn verified(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<(Self, u64), Damage> {
-        let columns = Self::read(row, with_value)?;
-        let of_row = number(row, 13)? as u64;
-        let of_value = number(row, 14)? as u64;
+    /// Decodes and verifies a row whose last two columns are its checksums. Also returns the row's checksum.
+    pub(crate) fn verified(cell: impl Fn(usize) -> ValueRef<'a>, with_value: bool) -> Result<(Self, u64), Damage> {
+        let columns = Self::read(&cell, with_value)?;
+        let of_row = number(cell(13), 13)? as u64;
+        let of_value = number(cell(14), 14)? as u64;
         if columns.checksum(of_value) != of_row {
             return Err(Damage::RowChecksum(columns.head.position));
         }
@@ -235,6 +234,29 @@ impl<'a> Columns<'a> {
             }
             kind => return Err(Damage::UnknownKind { row: self.head.position, kind }),
         })
+    }
+
+    /// Passes the row to `visit` without copying its key or its value.
+    pub(crate) fn lend<T>(&self, visit: impl FnOnce(RowMeta<RowMutation<'_>>) -> T) -> Result<T, Damage> {
+        let other;
+        let what = match self.kind {
+            PUT if !self.is_record() => RowMutation::Put {
+                key: self.required(self.key)?,
+                create_revision: Revision(self.required(self.create_revision)?),
+                version: self.required(self.version)?,
+                lease: LeaseId(self.required(self.lease)?),
+                value_bytes: self.value_bytes as u32,
+                value: self.value,
+            },
+            DELETE => RowMutation::Delete { key: self.required(self.key)? },
+            _ => {
+                other = self.mutation()?;
+                RowMutation::Other(&other)
+            }
+        };
+
+        let RowHead { position, index, term, time, revision, sub } = self.head;
+        Ok(visit(RowMeta { position, index, term, time, revision, sub, what }))
     }
 
     pub(crate) fn to_row(&self) -> Result<Row, Damage> {
@@ -294,22 +316,9 @@ pub(crate) fn insert_entry(
     Ok(footprint)
 }
 
-fn number(row: &rusqlite::Row<'_>, column: usize) -> Result<i64, Damage> {
-    match row.get_ref(column) {
-        Ok(ValueRef::Integer(n)) => Ok(n),
-        Ok(other) => Err(Damage::NotInteger { column, found: other.data_type() }),
-        Err(e) => Err(Damage::UnreadableColumn(Box::new(e))),
+fn number(value: ValueRef<'_>, column: usize) -> Result<i64, Damage> {
+    match value {
+        ValueRef::Integer(n) => Ok(n),
+        other => Err(Damage::NotInteger { column, found: other.data_type() }),
     }
-}
-
-/// Decodes columns 0 to 5.
-fn read_head(row: &rusqlite::Row<'_>) -> Result<RowHead, Damage> {
-    Ok(RowHead {
-        position: Position(number(row, 0)? as u64),
-        index: LogIndex(number(row, 1)? as u64),
-        term: Term(number(row, 2)? as u64),
-        time: UnixMillis(number(row, 3)?),
-        revision: Revision(number(row, 4)?),
-        sub: number(row, 5)? as u32,
-    })
 }

@@ -5,11 +5,9 @@
 //! and sends batches through a bounded channel. The caller receives them in order.
 
 use crate::Error;
-use crate::damage::Damage;
 use crate::readers::{CONNECTIONS_MAX, PooledConnection, Readers};
-use crate::row_codec::{Columns, DELETE, PUT};
-use netsy_api::ids::{LeaseId, Position, Revision};
-use netsy_api::log::Mutation;
+use crate::row_batch::{RowBatch, RowMeta};
+use netsy_api::ids::Position;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 /// The minimum length of a range, in positions.
@@ -42,39 +40,6 @@ impl Default for ScanOptions<'_> {
     }
 }
 
-/// A scanned row, with or without its value.
-pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
-
-/// A put or a delete; never [`RowMutation::Other`].
-pub type KeyChange<'a> = RowMeta<'a>;
-
-/// The effect of a row.
-#[derive(Clone, Copy, Debug)]
-pub enum RowMutation<'a> {
-    /// A put of a key.
-    Put {
-        /// The key.
-        key: &'a [u8],
-        /// As in [`Mutation::Put`].
-        create_revision: Revision,
-        /// As in [`Mutation::Put`].
-        version: i64,
-        /// As in [`Mutation::Put`].
-        lease: LeaseId,
-        /// The value's length.
-        value_bytes: u32,
-        /// The value, if it was requested.
-        value: Option<&'a [u8]>,
-    },
-    /// A deletion of a key.
-    Delete {
-        /// The key.
-        key: &'a [u8],
-    },
-    /// Any other mutation.
-    Other(&'a Mutation),
-}
-
 /// The summary of a finished scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanEnd {
@@ -84,30 +49,8 @@ pub struct ScanEnd {
     pub last: Position,
 }
 
-/// A row in a batch. Its key and value are ranges of the batch's `bytes`.
-struct Stored {
-    head: crate::row_codec::RowHead,
-    what: StoredMutation,
-}
-
-enum StoredMutation {
-    Put {
-        key: (u32, u32),
-        create_revision: Revision,
-        version: i64,
-        lease: LeaseId,
-        value_bytes: u32,
-        value: Option<(u32, u32)>,
-    },
-    Delete {
-        key: (u32, u32),
-    },
-    Other(Mutation),
-}
-
 struct Batch {
-    bytes: Vec<u8>,
-    rows: Vec<Stored>,
+    rows: RowBatch,
     /// Whether this is the last batch of its range.
     last: bool,
 }
@@ -176,20 +119,17 @@ impl Readers {
         let Some(mut reader) = reader else { return Ok(options.after) };
 
         let positions = self.shared().inventory.read().positions().clone();
-        let mut batch = Batch::preallocated();
         reader.for_each(|row, _| {
             if !positions.contains(row.head.position.0) {
                 return Ok(());
             }
 
-            batch.bytes.clear();
-            batch.push(row, None).map_err(|detail| self.damaged(detail))?;
             if let Some(after_row) = options.after_row {
                 after_row();
             }
 
             *end = ScanEnd { rows: end.rows + 1, last: row.head.position };
-            batch.rows.pop().map_or(Ok(()), |stored| each(stored.view(&batch.bytes)))
+            row.lend(&mut *each).map_err(|detail| self.damaged(detail))?
         })
     }
 
@@ -216,8 +156,7 @@ impl Readers {
             loop {
                 let batch =
                     channel.recv().map_err(|_| self.damaged("a scanning thread ended before its rows did"))??;
-                for stored in &batch.rows {
-                    let meta = stored.view(&batch.bytes);
+                for meta in batch.rows.iter() {
                     if meta.position <= end.last {
                         return Err(self.damaged(format!("row {} follows row {}", meta.position, end.last)).into());
                     }
@@ -273,16 +212,16 @@ impl Readers {
 
         loop {
             let (batch, covered) = self.confirming(|end| {
-                let mut batch = Batch::preallocated();
+                let mut rows = RowBatch::preallocated();
                 let covered = self.walk(conn, first..=last.min(end), with_values, |row, _| {
-                    batch.push(row, plan.values_after)?;
+                    let keeps_value = plan.values_after.is_some_and(|after| row.head.position > after);
+                    row.lend(|row| rows.push(if keeps_value { row } else { row.with(row.what.without_value()) }))?;
                     if let Some(after_row) = plan.after_row {
                         after_row();
                     }
-                    Ok(batch.rows.len() < BATCH_ROWS_MAX && batch.bytes.len() < BATCH_BYTES_MAX)
+                    Ok(rows.len() < BATCH_ROWS_MAX && rows.bytes() < BATCH_BYTES_MAX)
                 })?;
-                batch.last = covered >= last.min(end);
-                Ok((batch, covered))
+                Ok((Batch { rows, last: covered >= last.min(end) }, covered))
             })?;
 
             let done = batch.last;
@@ -291,69 +230,6 @@ impl Readers {
                 return Ok(wanted);
             }
             first = covered.next();
-        }
-    }
-}
-
-impl Batch {
-    fn preallocated() -> Self {
-        Self { bytes: Vec::with_capacity(64 << 10), rows: Vec::with_capacity(BATCH_ROWS_MAX), last: false }
-    }
-
-    fn keep(&mut self, bytes: &[u8]) -> (u32, u32) {
-        // The offsets fit: a batch holds at most BATCH_BYTES_MAX plus one row, which SQLite limits to 1 GB.
-        let start = self.bytes.len() as u32;
-        self.bytes.extend_from_slice(bytes);
-        (start, start + bytes.len() as u32)
-    }
-
-    fn push(&mut self, row: &Columns<'_>, values_after: Option<Position>) -> Result<(), Damage> {
-        let head = row.head;
-        let what = match row.kind {
-            PUT if !row.is_record() => StoredMutation::Put {
-                key: self.keep(row.required(row.key)?),
-                create_revision: Revision(row.required(row.create_revision)?),
-                version: row.required(row.version)?,
-                lease: LeaseId(row.required(row.lease)?),
-                value_bytes: row.value_bytes as u32,
-                value: match values_after {
-                    Some(after) if head.position > after => Some(self.keep(row.required(row.value)?)),
-                    _ => None,
-                },
-            },
-            DELETE => StoredMutation::Delete { key: self.keep(row.required(row.key)?) },
-            _ => StoredMutation::Other(row.mutation()?),
-        };
-        self.rows.push(Stored { head, what });
-        Ok(())
-    }
-}
-
-impl Stored {
-    fn view<'a>(&'a self, bytes: &'a [u8]) -> RowMeta<'a> {
-        let slice = |(start, end): (u32, u32)| &bytes[start as usize..end as usize];
-        let what = match &self.what {
-            StoredMutation::Put { key, create_revision, version, lease, value_bytes, value } => RowMutation::Put {
-                key: slice(*key),
-                create_revision: *create_revision,
-                version: *version,
-                lease: *lease,
-                value_bytes: *value_bytes,
-                value: value.map(slice),
-            },
-            StoredMutation::Delete { key } => RowMutation::Delete { key: slice(*key) },
-            StoredMutation::Other(mutation) => RowMutation::Other(mutation),
-        };
-
-        let head = &self.head;
-        RowMeta {
-            position: head.position,
-            index: head.index,
-            term: head.term,
-            time: head.time,
-            revision: head.revision,
-            sub: head.sub,
-            what,
         }
     }
 }

@@ -6,7 +6,8 @@
 
 use crate::connection::{self, Role};
 use crate::damage::Damage;
-use crate::row_codec::{Columns, INSERT, RowHead, SELECT_KEYS, SELECT_VALUES, insert_row};
+use crate::row_codec::{Columns, INSERT, RowHead, insert_row};
+use crate::row_visitor::visit_rows;
 use crate::scan_state::{Progress, RowLost, ScanState, Scratch};
 use crate::{Error, Readers, schema};
 use netsy_api::ids::Position;
@@ -125,16 +126,14 @@ impl StableScan {
 
             // If the deleted rows fill a page first, the range that this call covers ends there.
             let mut read = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-                let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS })?;
-                let mut rows = select.query([first.0 as i64, covered.0 as i64])?;
-                while let Some(row) = rows.next()? {
-                    let (row, checksum) = Columns::verified(row, with_values)?;
-                    if !add(&mut deleted, &row, checksum)? {
+                let visited = visit_rows(conn, first.0 as i64..=covered.0 as i64, with_values, |row, checksum| {
+                    let has_space = add(&mut deleted, row, checksum)?;
+                    if !has_space {
                         covered = row.head.position;
-                        break;
                     }
-                }
-                Ok(())
+                    Ok(has_space)
+                });
+                Ok(visited??)
             };
             read().map_err(|error| lost(&RowLost::Unreadable(error)))?;
 

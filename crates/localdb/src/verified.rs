@@ -4,12 +4,16 @@ use crate::Error;
 use crate::checksum::{self, RowId};
 use crate::damage::Damage;
 use crate::readers::Readers;
-use crate::row_codec::{Columns, SELECT_KEYS, SELECT_VALUES};
+use crate::row_codec::Columns;
+use crate::row_visitor::visit_rows;
 use crate::state::{State, words};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, Position, Term};
-use rusqlite::{CachedStatement, Connection};
+use rusqlite::Connection;
 use std::ops::RangeInclusive;
+
+const SELECT_VALUES: &str =
+    "SELECT position, idx, term, value_checksum, value FROM rows WHERE position BETWEEN ?1 AND ?2 ORDER BY position";
 
 impl Readers {
     /// The first damage that any read or write has found. It is never cleared, and the database does not open again.
@@ -69,53 +73,70 @@ impl Readers {
             return Ok(last);
         }
 
-        let failed = |e| self.failed("reading rows from", e);
-        let damaged = |damage: Damage| self.damaged(damage);
-        let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS }).map_err(failed)?;
-        let mut rows = select.query([first.0 as i64, last.0 as i64]).map_err(failed)?;
-
         let mut found = Vec::new();
-        while let Some(row) = rows.next().map_err(failed)? {
-            let (columns, checksum) = Columns::verified(row, with_values).map_err(damaged)?;
-            found.push(columns.head.id());
-            if !each(&columns, checksum).map_err(damaged)? {
-                last = last.min(columns.head.position);
-                break;
+        let visited = visit_rows(conn, first.0 as i64..=last.0 as i64, with_values, |row, checksum| {
+            found.push(row.head.id());
+            let continues = each(row, checksum)?;
+            if !continues {
+                last = last.min(row.head.position);
             }
-        }
+            Ok(continues)
+        });
+        let damaged = |damage: Damage| self.damaged(damage);
+        visited.map_err(|e| self.failed("reading rows from", e))?.map_err(damaged)?;
 
         self.shared().inventory.read().check(first, last, &found).map_err(damaged)?;
         Ok(last)
     }
 
-    /// Reads one value with the statement [`SELECT_VALUE`](crate::row_codec::SELECT_VALUE).
-    pub(crate) fn read_value(
+    /// Passes the value at each of the adjacent positions of `run` to `each`, until it returns false. A row that is missing, is
+    /// after `end` or is no put has no value.
+    pub(crate) fn read_values(
         &self,
-        select: &mut CachedStatement<'_>,
-        position: Position,
+        conn: &Connection,
+        run: &[Position],
         end: Position,
-    ) -> Result<Option<Bytes>, Error> {
-        if position > end {
-            return Ok(None);
-        }
+        mut each: impl FnMut(Option<Bytes>) -> bool,
+    ) -> Result<(), Error> {
+        let (Some(&first), Some(&last)) = (run.first(), run.last()) else { return Ok(()) };
+        let failed = |e| self.failed("reading values from", e);
+        let mut select = conn.prepare_cached(SELECT_VALUES).map_err(failed)?;
+        let mut rows = select.query([first.0 as i64, last.min(end).0 as i64]).map_err(failed)?;
 
-        let failed = |e| self.failed("reading a value from", e);
-        let mut rows = select.query([position.0 as i64]).map_err(failed)?;
-
-        let mut found = None;
-        let mut value = None;
-        if let Some(row) = rows.next().map_err(failed)? {
-            let [index, term, stored] = words(row).map_err(failed)?;
-            let id = RowId { position, index: LogIndex(index), term: Term(term) };
-            value = row.get_ref(3).map_err(failed)?.as_blob().ok();
-            if checksum::of_value(id, value) != stored {
-                return Err(self.damaged(Damage::ValueChecksum(position)));
+        let mut found = Vec::new();
+        // A row after a gap waits for its position.
+        let mut ahead = None;
+        let mut covered = first;
+        for &position in run {
+            if ahead.is_none()
+                && let Some(row) = rows.next().map_err(failed)?
+            {
+                ahead = Some(self.verified_value(row)?);
             }
-            found = Some(id);
+
+            covered = position;
+            let (id, value) = ahead.take_if(|(id, _)| id.position <= position).unzip();
+            found.extend(id);
+            if !each(value.flatten()) {
+                break;
+            }
         }
 
-        let checked = self.shared().inventory.read().check(position, position, found.as_slice());
-        checked.map_err(|detail| self.damaged(detail))?;
-        Ok(value.map(Bytes::copy_from_slice))
+        if first > end {
+            return Ok(());
+        }
+        self.shared().inventory.read().check(first, covered.min(end), &found).map_err(|detail| self.damaged(detail))
+    }
+
+    /// Decodes a row of [`SELECT_VALUES`].
+    fn verified_value(&self, row: &rusqlite::Row<'_>) -> Result<(RowId, Option<Bytes>), Error> {
+        let failed = |e| self.failed("reading values from", e);
+        let [position, index, term, stored] = words(row).map_err(failed)?;
+        let id = RowId { position: Position(position), index: LogIndex(index), term: Term(term) };
+        let value = row.get_ref(4).map_err(failed)?.as_blob().ok();
+        if checksum::of_value(id, value) != stored {
+            return Err(self.damaged(Damage::ValueChecksum(id.position)));
+        }
+        Ok((id, value.map(Bytes::copy_from_slice)))
     }
 }

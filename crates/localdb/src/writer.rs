@@ -2,9 +2,11 @@
 
 use crate::checkpoint::Checkpointer;
 use crate::coalesced_writes::discard_wal_buffer;
-use crate::connection::{PAGE_BYTES, system_errno};
+use crate::connection::{PAGE_BYTES, PREALLOCATED_BYTES, WAL_BYTES_LIMIT, system_errno};
+use crate::data_dir::DataDir;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded, term_at};
-use crate::row_codec::{Columns, INSERT, SELECT_KEYS, insert_entry};
+use crate::row_codec::{INSERT, insert_entry};
+use crate::row_visitor::{self, visit_rows};
 use crate::shared::Shared;
 use crate::state::State;
 use crate::watermark::Watermark;
@@ -64,6 +66,8 @@ pub struct Writer {
     /// The temporary path of the last restore that was renamed into place.
     pub(crate) restored: Option<PathBuf>,
     last_sync: Duration,
+    /// The next reset of the WAL truncates it to its preallocated size.
+    is_shrinking_wal: bool,
     watermark: Watermark,
 }
 
@@ -86,6 +90,7 @@ impl Writer {
             can_retry_reopen: false,
             restored: None,
             last_sync: Duration::ZERO,
+            is_shrinking_wal: false,
             watermark,
         }
     }
@@ -272,15 +277,32 @@ impl Writer {
         count.map(|count| count as u64).map_err(|e| self.failed("counting free pages of", e))
     }
 
-    /// Whether the file is as short as its content. If not, requests the checkpoint that truncates it.
-    pub fn is_truncated(&self) -> Result<bool, Error> {
+    /// Takes a step towards a database file that is as short as its content, and a WAL of its preallocated size. Returns whether
+    /// both are reached. Repeat it after a pause, in which a checkpoint runs.
+    pub fn shrink_files(&mut self) -> Result<bool, Error> {
+        let wal = DataDir::companion(self.path(), "-wal");
+        let wal_bytes = std::fs::metadata(&wal).map_err(|e| Error::io(&wal, "inspecting", e))?.len();
+        let is_wal_long = wal_bytes > PREALLOCATED_BYTES;
+        if is_wal_long {
+            // The first commit after a complete checkpoint resets the WAL, and truncates it to this limit.
+            self.limit_wal(PREALLOCATED_BYTES)?;
+            self.change("shrinking the WAL of", |_, _, _| Ok(()))?;
+        }
+
         let pages = self.conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0));
         let pages = pages.map_err(|e| self.failed("counting the pages of", e))?;
-        let is_truncated = self.readers.file_bytes()? <= pages as u64 * PAGE_BYTES;
-        if !is_truncated {
+        if is_wal_long || self.readers.file_bytes()? > pages as u64 * PAGE_BYTES {
             self.checkpointer.wake();
+            return Ok(false);
         }
-        Ok(is_truncated)
+        Ok(true)
+    }
+
+    fn limit_wal(&mut self, bytes: u64) -> Result<(), Error> {
+        let limited = self.conn.pragma_update(None, "journal_size_limit", bytes as i64);
+        limited.map_err(|e| self.failed("changing a setting of", e))?;
+        self.is_shrinking_wal = bytes < WAL_BYTES_LIMIT;
+        Ok(())
     }
 
     /// How long the last transaction took to write and sync the WAL, for metrics.
@@ -340,6 +362,7 @@ impl Writer {
             return Err(Error::io(self.shared.dir.database(), doing, error));
         }
 
+        let frames_before = self.wal_frames();
         let outcome = {
             let _gate = self.checkpointer.state().gate.lock();
             self.conn.prepare_cached("BEGIN IMMEDIATE").and_then(|mut begin| begin.execute([])).and_then(|_| {
@@ -354,6 +377,10 @@ impl Writer {
             Ok((value, synced)) => {
                 self.last_sync = synced;
                 self.checkpointer.committed();
+                if self.is_shrinking_wal && self.wal_frames() < frames_before {
+                    // The commit has succeeded. After an error, the next reset tries again.
+                    let _ = self.limit_wal(WAL_BYTES_LIMIT);
+                }
                 Ok(value)
             }
             Err(e) => {
@@ -454,19 +481,22 @@ fn corrupt(detail: impl std::fmt::Display) -> rusqlite::Error {
 
 /// Deletes those of the rows that exist and returns their positions.
 fn delete_rows(conn: &Connection, positions: &[Position], state: &mut State) -> rusqlite::Result<Vec<Position>> {
-    let mut select = conn.prepare_cached(SELECT_KEYS)?;
-    let mut delete = conn.prepare_cached("DELETE FROM rows WHERE position = ?1")?;
+    let mut sorted = positions.to_vec();
+    sorted.sort_unstable();
+
+    let mut delete = conn.prepare_cached("DELETE FROM rows WHERE position BETWEEN ?1 AND ?2")?;
     let mut deleted = Vec::with_capacity(positions.len());
-    for position in positions {
-        let mut found = select.query([position.0 as i64; 2])?;
-        let Some(row) = found.next()? else { continue };
-        let (row, checksum) = Columns::verified(row, false).map_err(corrupt)?;
-        state.progress.partial_through = state.progress.partial_through.max(row.head.index);
-        state.row_digest = state.row_digest.wrapping_sub(checksum);
-        state.footprint = state.footprint.saturating_sub(row.footprint());
-        drop(found);
-        delete.execute([position.0 as i64])?;
-        deleted.push(*position);
+    for run in row_visitor::runs(&sorted) {
+        let [first, last] = [run[0], run[run.len() - 1]].map(|position| position.0 as i64);
+        let visited = visit_rows(conn, first..=last, false, |row, checksum| {
+            state.progress.partial_through = state.progress.partial_through.max(row.head.index);
+            state.row_digest = state.row_digest.wrapping_sub(checksum);
+            state.footprint = state.footprint.saturating_sub(row.footprint());
+            deleted.push(row.head.position);
+            Ok(true)
+        });
+        visited?.map_err(corrupt)?;
+        delete.execute([first, last])?;
     }
     Ok(deleted)
 }

@@ -14,9 +14,12 @@
 use crate::error::Error;
 use crate::pins::Pin;
 use crate::store::Store;
+use bytes::BufMut;
 use crc_fast::{CrcAlgorithm, Digest};
 use netsy_api::ids::Revision;
-use netsy_api::log::{Mutation, Row};
+use netsy_api::log::{RowMeta, RowMutation};
+
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// A hash in progress. Feed it all rows of the local database up to [`revision`](Self::revision), in order.
 pub struct HashKv {
@@ -47,41 +50,51 @@ impl HashKv {
         self.compact
     }
 
-    /// Adds rows in ascending order, skipping those that are not included. The caller holds the read lock.
-    pub fn rows(&mut self, store: &Store, rows: &[Row]) {
-        for row in rows.iter().filter(|row| row.mutation.is_key_change()) {
-            match &row.mutation {
-                Mutation::Put { key, value, create_revision, version, lease } if self.counts(store, row, key) => {
-                    self.head(row, 0, key);
-                    let numbers = [create_revision.0, *version, lease.0, value.len() as i64];
-                    for number in numbers {
-                        self.digest.update(&number.to_be_bytes());
+    /// Adds rows with their values in ascending order, skipping those that are not included. The caller holds the read lock.
+    pub fn rows<'a>(&mut self, store: &Store, rows: impl IntoIterator<Item = RowMeta<RowMutation<'a>>>) {
+        // Each update of the checksum has a fixed cost, so the rows are collected first.
+        let mut bytes = Vec::with_capacity(2 * BUFFER_BYTES);
+        for row in rows {
+            match row.what {
+                RowMutation::Put { key, value, create_revision, version, lease, .. }
+                    if self.counts(store, &row, key) =>
+                {
+                    let value = value.unwrap_or_default();
+                    put_head(&mut bytes, &row, 0, key);
+                    for number in [create_revision.0, version, lease.0, value.len() as i64] {
+                        bytes.put_i64(number);
                     }
-                    self.digest.update(value);
+                    bytes.put_slice(value);
                 }
-                Mutation::Delete { key } if self.counts(store, row, key) => self.head(row, 1, key),
+                RowMutation::Delete { key } if self.counts(store, &row, key) => put_head(&mut bytes, &row, 1, key),
                 _ => {}
             }
+
+            if bytes.len() >= BUFFER_BYTES {
+                self.digest.update(&bytes);
+                bytes.clear();
+            }
         }
+        self.digest.update(&bytes);
     }
 
-    fn counts(&self, store: &Store, row: &Row, key: &[u8]) -> bool {
+    fn counts<W>(&self, store: &Store, row: &RowMeta<W>, key: &[u8]) -> bool {
         if row.revision > self.compact {
             return row.revision <= self.revision;
         }
         store.is_live_at(key, row.position, self.compact)
     }
 
-    fn head(&mut self, row: &Row, kind: u8, key: &[u8]) {
-        self.digest.update(&row.revision.0.to_be_bytes());
-        self.digest.update(&row.sub.to_be_bytes());
-        self.digest.update(&[kind]);
-        self.digest.update(&(key.len() as u64).to_be_bytes());
-        self.digest.update(key);
-    }
-
     /// The hash.
     pub fn finish(self) -> u32 {
         self.digest.finalize() as u32
     }
+}
+
+fn put_head<W>(bytes: &mut Vec<u8>, row: &RowMeta<W>, kind: u8, key: &[u8]) {
+    bytes.put_i64(row.revision.0);
+    bytes.put_u32(row.sub);
+    bytes.put_u8(kind);
+    bytes.put_u64(key.len() as u64);
+    bytes.put_slice(key);
 }

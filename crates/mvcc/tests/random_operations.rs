@@ -337,9 +337,9 @@ impl World {
     fn hash(&mut self) {
         let rows: Vec<_> = self.h.db.rows.values().cloned().collect();
         let mut ours = HashKv::new(&self.h.store, Revision(0)).unwrap();
-        ours.rows(&self.h.store, &rows);
+        ours.rows(&self.h.store, rows.iter().map(crate::common::lent));
         let mut theirs = HashKv::new(&self.replica, Revision(0)).unwrap();
-        theirs.rows(&self.replica, &rows);
+        theirs.rows(&self.replica, rows.iter().map(crate::common::lent));
         assert_eq!(ours.finish(), theirs.finish());
     }
 

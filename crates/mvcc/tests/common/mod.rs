@@ -274,3 +274,24 @@ pub fn txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestO
 pub fn alarm(alarm: AlarmKind, active: bool) -> WriteRequest {
     WriteRequest::Alarm { member_id: 9, alarm, active }
 }
+
+/// The row as a scan of the local database lends it.
+pub fn lent(row: &netsy_api::log::Row) -> netsy_api::log::RowMeta<netsy_api::log::RowMutation<'_>> {
+    use netsy_api::log::{Mutation, Row, RowMeta, RowMutation};
+    let what = match &row.mutation {
+        &Mutation::Put { ref key, ref value, create_revision, version, lease } if row.mutation.is_key_change() => {
+            RowMutation::Put {
+                key,
+                create_revision,
+                version,
+                lease,
+                value_bytes: value.len() as u32,
+                value: Some(value),
+            }
+        }
+        Mutation::Delete { key } => RowMutation::Delete { key },
+        other => RowMutation::Other(other),
+    };
+    let Row { position, index, term, time, revision, sub, .. } = *row;
+    RowMeta { position, index, term, time, revision, sub, what }
+}

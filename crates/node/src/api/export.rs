@@ -5,7 +5,6 @@ use crate::apply::store::Generation;
 use crate::error::NodeError;
 use crate::host::clock::boot_millis;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
-use netsy_api::log::{Mutation, RowMeta};
 use netsy_api::record::Migration;
 use netsy_localdb::{KeyChange, RowMutation, ScanOptions};
 use netsy_mvcc::auth::AuthState;
@@ -13,9 +12,9 @@ use netsy_mvcc::{LeaseInfo, Pin};
 use std::io;
 use std::sync::Arc;
 
-/// Rows and bytes per read of the database.
-const STEP_ROWS: usize = 4096;
-const STEP_BYTES: usize = 4 << 20;
+/// Rows and bytes per read of the database. They fit in the CPU's cache.
+const STEP_ROWS: usize = 1024;
+const STEP_BYTES: usize = 256 << 10;
 
 /// The state at one applied index. History that it needs is not deleted until it is dropped.
 pub struct StateExport {
@@ -89,31 +88,17 @@ impl StateExport {
     pub fn for_each_value(&self, mut visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()> {
         let mut after = Position(0);
         loop {
-            let rows = self.node.0.local.readers.rows_after(after, STEP_ROWS, STEP_BYTES).map_err(io::Error::other)?;
-            for row in &rows {
-                let what = match &row.mutation {
-                    other if !other.is_key_change() => continue,
-                    &Mutation::Put { ref key, ref value, create_revision, version, lease } => RowMutation::Put {
-                        key,
-                        create_revision,
-                        version,
-                        lease,
-                        value_bytes: value.len() as u32,
-                        value: Some(value),
-                    },
-                    Mutation::Delete { key } => RowMutation::Delete { key },
-                    _ => continue,
-                };
-
-                let netsy_api::log::Row { position, index, term, time, revision, sub, .. } = *row;
-                let change = RowMeta { position, index, term, time, revision, sub, what };
-                if self.includes(&change) {
-                    visit(change)?;
+            let rows = self.node.0.local.readers.batch_after(after, STEP_ROWS, STEP_BYTES).map_err(io::Error::other)?;
+            let mut is_past_end = false;
+            for row in rows.iter() {
+                is_past_end = row.index > self.index;
+                if self.includes(&row) {
+                    visit(row)?;
                 }
             }
 
-            match rows.last() {
-                Some(last) if last.index <= self.index => after = last.position,
+            match rows.end() {
+                Some(end) if !is_past_end => after = end,
                 _ => return self.check_not_replaced(),
             }
         }

@@ -11,8 +11,8 @@ use netsy_api::operator::{UsageRequest, UsageResponse};
 use netsy_mvcc::{HashKv, QuotaUsage};
 
 /// Rows and bytes per read when computing a hash.
-const HASH_ROWS: usize = 4096;
-const HASH_BYTES: usize = 4 << 20;
+const HASH_ROWS: usize = 1024;
+const HASH_BYTES: usize = 256 << 10;
 
 /// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,12 +88,12 @@ impl Node {
         let hashed = netsy_runtime::spawn_blocking(move || {
             let mut after = Position(0);
             loop {
-                let rows = readers.rows_after(after, HASH_ROWS, HASH_BYTES)?;
-                let Some(end) = rows.last() else {
+                let rows = readers.batch_after(after, HASH_ROWS, HASH_BYTES)?;
+                let Some(end) = rows.end() else {
                     return Ok::<u32, netsy_localdb::Error>(hasher.finish());
                 };
-                after = end.position;
-                hasher.rows(&store.read(), &rows);
+                after = end;
+                hasher.rows(&store.read(), rows.iter());
             }
         });
 

@@ -69,7 +69,7 @@ async fn size_and_in_use(local: &LocalLog) -> Result<(u64, u64), StartError> {
     blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten()
 }
 
-/// Reclaims all free pages, and truncates the file.
+/// Reclaims all free pages, and truncates the file and the WAL that the moved pages have lengthened.
 pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace) -> Result<(), NodeError> {
     let failed = |error: netsy_localdb::Error| NodeError::Database(error.to_string());
     // A simulation must not depend on the real clock, or on the checkpoint thread.
@@ -99,7 +99,7 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
         tokio::time::sleep(STEP_PAUSE.max(began.elapsed() * pace.pause_factor)).await;
     }
     let deadline = Instant::now() + TRUNCATION_WAIT;
-    while is_real && !log_thread.with(|db| db.is_truncated()).await?.map_err(failed)? && Instant::now() < deadline {
+    while is_real && !log_thread.with(|db| db.shrink_files()).await?.map_err(failed)? && Instant::now() < deadline {
         tokio::time::sleep(TRUNCATION_POLL).await;
     }
     local.measure_size().await;

@@ -4,21 +4,17 @@
 //! itself.
 
 use super::bucket_digest::BucketDigest;
+use super::pace::pause_after;
 use crate::error::{LogStopped, TaskError};
 use crate::integrity::Integrity;
 use netsy_localdb::DigestPoint;
 use netsy_runtime::hold;
 use std::future::Future;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The interval starts short, because the database may have changed while the node was down, and then doubles.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// The interval is at least this many times as long as the last scan, which bounds the cost for a large database.
-const INTERVAL_FACTOR: u32 = 100;
-/// A longer scan counts as this long: it has probably stalled.
-const SCAN_TIME_MAX: Duration = Duration::from_secs(36);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -38,15 +34,15 @@ impl Integrity {
     /// Compares periodically. Calls `repair` on the Primary if the bucket may be the source that is wrong.
     pub(crate) async fn compare<F: Future<Output = ()>>(&self, repair: impl Fn() -> F) {
         let mut interval = INTERVAL_MIN;
-        let mut scan_time = Duration::ZERO;
+        let mut pause = interval;
         loop {
-            let pause = interval.max(scan_time * INTERVAL_FACTOR);
             hold::round("digest-comparison", tokio::time::sleep(pause)).await;
             if !self.driver.role().has_leader() {
                 continue;
             }
             interval = (interval * 2).min(INTERVAL_MAX);
-            match self.round(&mut scan_time).await {
+            pause = interval.max(pause_after(self.local.readers.row_count(), self.local.readers.footprint()));
+            match self.round().await {
                 // If the bucket is the wrong one, a node that rebuilds from it would be wrong again.
                 Ok(Verdict::ConfirmedByMajority) if self.driver.role().is_primary() => repair().await,
                 Ok(_) => {}
@@ -58,7 +54,7 @@ impl Integrity {
         }
     }
 
-    async fn round(&self, scan_time: &mut Duration) -> Result<Verdict, TaskError> {
+    async fn round(&self) -> Result<Verdict, TaskError> {
         if !self.peers.any_connected() && !self.needs_every_source(None).await? {
             return Err(TaskError::Missing("no other node is connected".to_owned()));
         }
@@ -70,13 +66,7 @@ impl Integrity {
                 compact_revision: store.compact_revision(),
             }
         };
-        let timed = async {
-            let started = Instant::now();
-            let own = self.local_digest(point).await;
-            *scan_time = started.elapsed().min(SCAN_TIME_MAX);
-            own
-        };
-        let (own, first) = tokio::join!(timed, self.any_remote_digest(point));
+        let (own, first) = tokio::join!(self.local_digest(point), self.any_remote_digest(point));
         let own = own.ok_or_else(|| TaskError::Missing("the local digest is unavailable".to_owned()))?;
         self.compare_with_witnesses(point, own, first).await
     }

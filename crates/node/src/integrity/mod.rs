@@ -6,6 +6,7 @@
 mod bucket_digest;
 mod compare;
 pub(crate) mod digest;
+mod pace;
 mod scrub;
 pub(crate) mod snapshot_check;
 #[cfg(test)]

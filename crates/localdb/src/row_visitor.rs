@@ -1,0 +1,83 @@
+//! Lends stored rows to a visitor from within SQLite's own loop.
+//!
+//! A row's columns arrive as the arguments of an SQL function. That takes half the time of stepping a statement and fetching
+//! each column.
+
+#![allow(unsafe_code, reason = "passes a closure through SQLite as a pointer")]
+
+use crate::damage::Damage;
+use crate::row_codec::Columns;
+use netsy_api::ids::Position;
+use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Connection, params};
+use std::cell::RefCell;
+use std::ffi::CStr;
+use std::ops::RangeInclusive;
+
+/// Returns whether the scan stops at the row in these arguments.
+type Visitor<'a> = RefCell<&'a mut dyn FnMut(&Context<'_>) -> bool>;
+
+/// SQLite returns a pointer only to a function that names the type with which it was bound.
+const VISITOR_TYPE: &CStr = c"netsy-visitor";
+/// The visitor follows the columns.
+const VISITOR_ARGUMENT: usize = 15;
+
+/// A scan that passes the columns in the order that [`Columns::verified`] expects.
+macro_rules! scan {
+    ($value:literal) => {
+        concat!(
+            "SELECT 1 FROM rows WHERE position BETWEEN ?1 AND ?2 AND stops_at(position, idx, term, time_ms, revision, sub, kind, \
+             key, create_revision, version, lease, length(value), ",
+            $value,
+            ", checksum, value_checksum, ?3) ORDER BY position LIMIT 1"
+        )
+    };
+}
+/// Leaves out all values but those of system records.
+const SCAN_KEYS: &str = scan!("CASE version WHEN 0 THEN value END");
+const SCAN_VALUES: &str = scan!("value");
+
+/// Defines the function that [`visit_rows`] needs.
+pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
+    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
+    conn.create_scalar_function("stops_at", VISITOR_ARGUMENT as i32 + 1, flags, |arguments| {
+        // SAFETY: only `visit_rows` binds a pointer of this type, to a `Visitor` that outlives the statement's execution. The
+        // reference does not leave this call.
+        let visitor = unsafe { arguments.get_pointer::<Visitor<'static>>(VISITOR_ARGUMENT, VISITOR_TYPE) };
+        let visitor = visitor.ok_or(rusqlite::Error::InvalidQuery)?;
+        Ok((visitor.borrow_mut())(arguments))
+    })
+}
+
+/// Calls `each` with the rows at `positions` and their checksums, in order, until it returns false. Each row is verified
+/// against its checksum, and so is its value if that is read.
+pub(crate) fn visit_rows(
+    conn: &Connection,
+    positions: RangeInclusive<i64>,
+    with_values: bool,
+    mut each: impl FnMut(&Columns<'_>, u64) -> Result<bool, Damage>,
+) -> rusqlite::Result<Result<(), Damage>> {
+    let mut outcome = Ok(());
+    let mut stops_at = |arguments: &Context<'_>| {
+        let row = Columns::verified(|column| arguments.get_raw(column), with_values);
+        match row.and_then(|(columns, checksum)| each(&columns, checksum)) {
+            Ok(continues) => !continues,
+            Err(damage) => {
+                outcome = Err(damage);
+                true
+            }
+        }
+    };
+
+    let visitor: Visitor<'_> = RefCell::new(&mut stops_at);
+    let pointer = ToSqlOutput::Pointer((std::ptr::from_ref(&visitor).cast(), VISITOR_TYPE, None));
+    let sql = if with_values { SCAN_VALUES } else { SCAN_KEYS };
+    conn.prepare_cached(sql)?.exists(params![positions.start(), positions.end(), pointer])?;
+    Ok(outcome)
+}
+
+/// Splits `positions` into runs of adjacent rows, each of which one statement can read.
+pub(crate) fn runs(positions: &[Position]) -> impl Iterator<Item = &[Position]> {
+    positions.chunk_by(|position, next| position.next() == *next)
+}
