@@ -1,10 +1,11 @@
 //! Request metrics, and the registry to which the transports add their own.
 
 use crate::rpc::{Flow, Rpc};
-use crate::status::{Code, code_name};
+use crate::status::Code;
 use netsy_node::Node;
 use prometheus::core::{Collector, Metric};
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -81,7 +82,6 @@ pub struct Metrics(Arc<Inner>);
 struct Inner {
     registry: Registry,
     calls: Vec<CallMetrics>,
-    handled: IntCounterVec,
     requests: HistogramVec,
     /// Indexed by success (failures first) and request type. As in etcd, each series is created on first use.
     requests_of: [[OnceLock<Histogram>; RequestType::LABELS.len()]; 2],
@@ -93,13 +93,15 @@ struct Inner {
     health_checks: [IntCounter; 2],
 }
 
-/// Handles of one procedure's counters, so that counting needs no look-up.
-struct CallMetrics {
-    started: IntCounter,
-    ok: IntCounter,
-    seconds: Option<Histogram>,
-    received: IntCounter,
-    sent: IntCounter,
+/// The counters of one procedure. They are too many for the registry, so a scrape reads them itself.
+#[derive(Default)]
+pub struct CallMetrics {
+    pub started: AtomicU64,
+    /// By status code.
+    pub handled: [AtomicU64; 17],
+    pub seconds: Option<Histogram>,
+    pub received: AtomicU64,
+    pub sent: AtomicU64,
 }
 
 impl Metrics {
@@ -113,35 +115,30 @@ impl Metrics {
     }
 
     pub fn started(&self, rpc: Rpc) {
-        self.call(rpc).started.inc();
+        self.call(rpc).started.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn received(&self, rpc: Rpc) {
-        self.call(rpc).received.inc();
+        self.call(rpc).received.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn sent(&self, rpc: Rpc) {
-        self.call(rpc).sent.inc();
+        self.call(rpc).sent.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts several messages at once.
     pub fn exchanged(&self, rpc: Rpc, received: u64, sent: u64) {
         if received > 0 {
-            self.call(rpc).received.inc_by(received);
+            self.call(rpc).received.fetch_add(received, Ordering::Relaxed);
         }
         if sent > 0 {
-            self.call(rpc).sent.inc_by(sent);
+            self.call(rpc).sent.fetch_add(sent, Ordering::Relaxed);
         }
     }
 
     pub fn handled(&self, rpc: Rpc, code: Code, took: Duration) {
         let call = self.call(rpc);
-        if code == Code::Ok {
-            call.ok.inc();
-        } else {
-            let values = [rpc.flow().label(), rpc.service(), rpc.method(), code_name(code)];
-            self.0.handled.with_label_values(&values).inc();
-        }
+        call.handled[code as usize].fetch_add(1, Ordering::Relaxed);
         if let Some(seconds) = &call.seconds {
             seconds.observe(took.as_secs_f64());
         }
@@ -182,7 +179,7 @@ impl Metrics {
         self.0.client_api_versions.with_label_values(&[flow, version]).inc();
     }
 
-    fn call(&self, rpc: Rpc) -> &CallMetrics {
+    pub fn call(&self, rpc: Rpc) -> &CallMetrics {
         &self.0.calls[rpc as usize]
     }
 }
@@ -190,21 +187,6 @@ impl Metrics {
 impl Metrics {
     pub fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
-        let labels = &["grpc_type", "grpc_service", "grpc_method"];
-        let with_code = &["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let started = counters(&registry, "grpc_server_started_total", "RPCs started.", labels)?;
-        let handled = counters(&registry, "grpc_server_handled_total", "RPCs completed, by status code.", with_code)?;
-        let received =
-            counters(&registry, "grpc_server_msg_received_total", "Messages received from clients.", labels)?;
-        let sent = counters(&registry, "grpc_server_msg_sent_total", "Messages sent to clients.", labels)?;
-
-        let seconds = register(
-            &registry,
-            HistogramVec::new(
-                HistogramOpts::new("grpc_server_handling_seconds", "RPC latency.").buckets(SECONDS.to_vec()),
-                labels,
-            )?,
-        )?;
         let requests = register(
             &registry,
             HistogramVec::new(
@@ -214,25 +196,12 @@ impl Metrics {
             )?,
         )?;
 
-        let calls = Rpc::ALL
-            .iter()
-            .map(|rpc| {
-                let values = [rpc.flow().label(), rpc.service(), rpc.method()];
-                let ended = |code| handled.with_label_values(&[values[0], values[1], values[2], code_name(code)]);
-                // Create every code's series at 0, as etcd does: `rate()` misses the value with which a series first
-                // appears.
-                for code in 0..=16 {
-                    ended(Code::from_i32(code));
-                }
-                CallMetrics {
-                    started: started.with_label_values(&values),
-                    ok: ended(Code::Ok),
-                    seconds: latencies.covers(*rpc).then(|| seconds.with_label_values(&values)),
-                    received: received.with_label_values(&values),
-                    sent: sent.with_label_values(&values),
-                }
-            })
-            .collect();
+        let mut calls = Vec::new();
+        for &rpc in Rpc::ALL.iter() {
+            let options = HistogramOpts::new("seconds", "RPC latency.").buckets(SECONDS.to_vec());
+            let seconds = latencies.covers(rpc).then(|| Histogram::with_opts(options)).transpose()?;
+            calls.push(CallMetrics { seconds, ..CallMetrics::default() });
+        }
 
         let panics = counter(&registry, "netsy_handler_panics_total", "Requests that panicked, which is a bug.")?;
         let client_api_versions = counters(
@@ -249,7 +218,6 @@ impl Metrics {
         Ok(Self(Arc::new(Inner {
             registry,
             calls,
-            handled,
             requests,
             requests_of: Default::default(),
             panics,

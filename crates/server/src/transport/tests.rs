@@ -160,11 +160,9 @@ impl Running {
 
 /// Whether any call has read its request message.
 fn has_read_a_request(server: &Running) -> bool {
-    let families = server.metrics.registry().gather();
-    let Some(family) = families.iter().find(|family| family.name() == "grpc_server_msg_received_total") else {
-        return false;
-    };
-    family.get_metric().iter().any(|method| method.get_counter().get_value() > 0.0)
+    netsy_service::rpc::Rpc::ALL
+        .iter()
+        .any(|&rpc| server.metrics.call(rpc).received.load(std::sync::atomic::Ordering::Relaxed) > 0)
 }
 
 /// The bytes received from clients.

@@ -1,13 +1,21 @@
-//! Collects the values that are read at scrape time into metric families.
+//! Writes metrics in Prometheus's text format.
+//!
+//! Building the library's families, only to format them, would take most of a scrape's time.
 
 use netsy_runtime::histogram::{Histogram, Unit};
-use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use prometheus::{Encoder, TextEncoder};
-use std::io::Write;
+use prometheus::TextEncoder;
+use prometheus::proto::{self, MetricFamily, MetricType};
+use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// Holds a usual page.
+const PAGE_BYTES: usize = 256 << 10;
+
 /// Samples belong to the family that was begun last.
-pub(super) struct Page(pub(super) Vec<MetricFamily>);
+pub(super) struct Page {
+    text: String,
+    family: String,
+}
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
@@ -28,59 +36,65 @@ macro_rules! numbers {
 numbers!(u8, i32, u32, i64, u64, usize, f64);
 
 impl Page {
-    /// The text format.
-    pub(super) fn encode(&self) -> prometheus::Result<Vec<u8>> {
-        let mut out = Vec::with_capacity(32 << 10);
-        for family in &self.0 {
-            if family.get_metric().is_empty() {
-                // The encoder refuses these, but every node lists every metric, whatever its role.
-                let name = family.name();
-                let kind = format!("{:?}", family.get_field_type()).to_lowercase();
-                writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", family.help())?;
-            } else {
-                TextEncoder::new().encode(std::slice::from_ref(family), &mut out)?;
-            }
-        }
-        Ok(out)
+    /// A page that begins with a registry's `families`.
+    pub(super) fn new(families: &[MetricFamily]) -> prometheus::Result<Self> {
+        let mut text = String::with_capacity(PAGE_BYTES);
+        TextEncoder::new().encode_utf8(families, &mut text)?;
+        Ok(Self { text, family: String::new() })
     }
 
-    /// Begins a family, which may stay without samples.
+    pub(super) fn into_text(self) -> String {
+        self.text
+    }
+
+    /// Begins a family, which may stay without samples: every node lists every metric, whatever its role.
     pub(super) fn head(&mut self, kind: MetricType, name: &str, help: &str) {
-        let mut family = MetricFamily::default();
-        family.set_field_type(kind);
-        family.set_name(name.to_owned());
-        family.set_help(help.to_owned());
-        self.0.push(family);
+        let kind = match kind {
+            MetricType::COUNTER => "counter",
+            MetricType::HISTOGRAM => "histogram",
+            _ => "gauge",
+        };
+        self.text.extend(["# HELP ", name, " ", help, "\n# TYPE ", name, " ", kind, "\n"]);
+        name.clone_into(&mut self.family);
     }
 
-    /// Adds a series to a counter or a gauge. The encoder reads the value that matches the family's type.
+    /// Adds a series to a counter or a gauge.
     pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Number) {
-        let value = value.value();
-        let mut counter = Counter::default();
-        let mut gauge = Gauge::default();
-        counter.set_value(value);
-        gauge.set_value(value);
-        let mut metric = Metric::from_gauge(gauge);
-        metric.set_counter(counter);
-        self.push(labels, metric);
+        self.line("", &label_list(labels), None, value.value());
     }
 
     /// Adds a series to a histogram.
     pub(super) fn buckets<U: Unit>(&mut self, labels: Labels<'_>, histogram: &Histogram<U>) {
-        self.push(labels, histogram.metric());
+        self.buckets_of(labels, histogram.metric().get_histogram());
     }
 
-    fn push(&mut self, labels: Labels<'_>, mut metric: Metric) {
-        let pair = |(name, value): &(&str, &str)| {
-            let mut pair = LabelPair::default();
-            pair.set_name((*name).to_owned());
-            pair.set_value((*value).to_owned());
-            pair
-        };
-        metric.set_label(labels.iter().map(pair).collect());
-        if let Some(family) = self.0.last_mut() {
-            family.mut_metric().push(metric);
+    pub(super) fn buckets_of(&mut self, labels: Labels<'_>, histogram: &proto::Histogram) {
+        let labels = label_list(labels);
+        for bucket in histogram.get_bucket() {
+            self.line("_bucket", &labels, Some(bucket.upper_bound()), bucket.cumulative_count().value());
         }
+
+        let count = histogram.get_sample_count().value();
+        self.line("_bucket", &labels, Some(f64::INFINITY), count);
+        self.line("_sum", &labels, None, histogram.get_sample_sum());
+        self.line("_count", &labels, None, count);
+    }
+
+    /// `labels` is a [`label_list`], and `bound` a bucket's upper bound.
+    fn line(&mut self, suffix: &str, labels: &str, bound: Option<f64>, value: f64) {
+        let text = &mut self.text;
+        text.extend([&self.family, suffix]);
+        if let Some(bound) = bound {
+            text.extend(["{", labels, "le=\""]);
+            push_number(text, bound);
+            text.push_str("\"}");
+        } else if let Some(labels) = labels.strip_suffix(',') {
+            text.extend(["{", labels, "}"]);
+        }
+
+        text.push(' ');
+        push_number(text, value);
+        text.push('\n');
     }
 
     pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl Number) {
@@ -118,6 +132,33 @@ impl Page {
     }
 }
 
+/// Each label is followed by a comma.
+fn label_list(labels: Labels<'_>) -> String {
+    let mut list = String::with_capacity(labels.iter().map(|(name, value)| name.len() + value.len() + 4).sum());
+    for &(name, value) in labels {
+        list.extend([name, "=\""]);
+        if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+            list.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+        } else {
+            list.push_str(value);
+        }
+        list.push_str("\",");
+    }
+    list
+}
+
+fn push_number(text: &mut String, number: f64) {
+    // Most samples are 0.
+    if number == 0.0 {
+        text.push('0');
+    } else if number == f64::INFINITY {
+        text.push_str("+Inf");
+    } else {
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{number}");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -125,7 +166,7 @@ mod tests {
 
     #[test]
     fn encodes_the_prometheus_text_format() {
-        let mut page = Page(vec![]);
+        let mut page = Page::new(&[]).unwrap();
         page.state("s", "A state.", "state", &["on", "off"], Some("on"));
         page.state("t", "Unknown.", "state", &["on", "off"], None);
         page.gauge("g", "A gauge.", 1.5);
@@ -141,6 +182,14 @@ mod tests {
                         h_bucket{kind=\"chunk\",le=\"1000000\"} 1\nh_bucket{kind=\"chunk\",le=\"10000000\"} 1\n\
                         h_bucket{kind=\"chunk\",le=\"100000000\"} 1\nh_bucket{kind=\"chunk\",le=\"+Inf\"} 2\n\
                         h_sum{kind=\"chunk\"} 1099511629776\nh_count{kind=\"chunk\"} 2\n";
-        assert_eq!(String::from_utf8(page.encode().unwrap()).unwrap(), expected);
+        assert_eq!(page.into_text(), expected);
+    }
+
+    #[test]
+    fn a_labels_value_cannot_end_its_series() {
+        let mut page = Page::new(&[]).unwrap();
+        page.head(MetricType::GAUGE, "g", "A gauge.");
+        page.sample(&[("prefix", "a\"} 1\n\\"), ("other", "é")], 2);
+        assert!(page.into_text().ends_with("\ng{prefix=\"a\\\"} 1\\n\\\\\",other=\"é\"} 2\n"));
     }
 }

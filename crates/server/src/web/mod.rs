@@ -1,5 +1,6 @@
 //! Plain HTTP, on the client port alongside gRPC and on a separate port for probes and scrapes.
 
+mod call_metrics;
 mod checks;
 mod etcd_metrics;
 mod exposition;

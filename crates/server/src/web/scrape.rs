@@ -2,6 +2,7 @@
 //!
 //! Metrics that dashboards and Kubernetes read have etcd's names; the others start with `netsy_`.
 
+use super::call_metrics;
 use super::exposition::Page;
 use super::process::Process;
 use super::{TEXT, etcd_metrics, respond};
@@ -20,10 +21,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) fn scrape(service: &Service) -> Response<Bytes> {
-    let mut page = Page(service.metrics().registry().gather());
+    let mut page = match Page::new(&service.metrics().registry().gather()) {
+        Ok(page) => page,
+        Err(error) => {
+            tracing::error!(event = "metrics_not_encoded", %error, "metrics could not be encoded");
+            return respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "metrics could not be encoded\n");
+        }
+    };
     let metrics = service.node().metrics();
     let stats = service.node().stats();
 
+    call_metrics::add(service.metrics(), &mut page);
     node(service, &mut page);
     states(service, &stats, &mut page);
     storage(metrics, &mut page);
@@ -44,13 +52,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     traces(&mut page);
     process(&mut page);
 
-    match page.encode() {
-        Ok(text) => respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
-        Err(error) => {
-            tracing::error!(event = "metrics_not_encoded", %error, "metrics could not be encoded");
-            respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "metrics could not be encoded\n")
-        }
-    }
+    respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page.into_text())
 }
 
 fn node(service: &Service, page: &mut Page) {
