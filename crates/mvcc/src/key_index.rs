@@ -208,6 +208,15 @@ impl<'a> Versions<'a> {
         self.histories.lists.get(self.newest.history as usize).into_iter().flatten().chain([self.newest])
     }
 
+    /// Those at `revision` or later, oldest first.
+    pub(crate) fn since(self, revision: Revision) -> impl Iterator<Item = &'a Version> {
+        // Most keys have none, which the leaf shows without a look at the history.
+        let newest = Some(self.newest).filter(|newest| newest.main >= revision);
+        let history = newest.and_then(|newest| self.histories.lists.get(newest.history as usize));
+        let older = history.map(|list| list.range(list.partition_point(|v| v.main < revision)..));
+        older.into_iter().flatten().chain(newest)
+    }
+
     /// The version that a read at `revision` returns, if the key is live then.
     pub(crate) fn at(&self, revision: Revision) -> Option<&'a Version> {
         let version = if self.newest.main <= revision {

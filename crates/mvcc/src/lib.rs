@@ -15,6 +15,7 @@ mod allowance;
 mod apply;
 pub mod auth;
 mod block;
+mod changes;
 mod check;
 mod compaction;
 mod compare;
@@ -48,6 +49,7 @@ mod value_cache;
 pub mod watch_match;
 
 pub use apply::Applied;
+pub use changes::Changes;
 pub use check::{all_serializable, check_delete, check_put, check_range, check_txn, is_read_only};
 pub use compaction::CompactStep;
 pub use error::{ApplyError, Error, ErrorKind, ValueError};

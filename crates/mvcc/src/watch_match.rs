@@ -86,19 +86,31 @@ impl Matcher {
         if let Some(&group) = self.exact.get(key) {
             self.each_member(group, &mut each);
         }
-        let mut to_visit: Vec<u32> = self.root.into_iter().collect();
-        while let Some(at) = to_visit.pop() {
-            let Some(group) = &self.groups[at as usize] else { continue };
+        self.each_match_below(self.root.unwrap_or(NONE), key, &mut each);
+    }
+
+    /// Whether the range of any watcher contains `key`.
+    pub fn has_match(&self, key: &[u8]) -> bool {
+        let mut has_match = false;
+        self.for_each_match(key, |_| has_match = true);
+        has_match
+    }
+
+    fn each_match_below(&self, mut at: u32, key: &[u8], each: &mut impl FnMut(u32)) {
+        while let Some(Some(group)) = self.groups.get(at as usize) {
             if group.max_end.as_ref().is_some_and(|max_end| **max_end <= *key) {
+                return;
+            }
+            if *group.range.start() > *key {
+                at = group.left;
                 continue;
             }
-            to_visit.extend(Some(group.left).filter(|l| *l != NONE));
-            if *group.range.start() <= *key {
-                if group.range.ends_after(key) {
-                    self.each_member(at, &mut each);
-                }
-                to_visit.extend(Some(group.right).filter(|r| *r != NONE));
+
+            if group.range.ends_after(key) {
+                self.each_member(at, each);
             }
+            self.each_match_below(group.right, key, each);
+            at = group.left;
         }
     }
 

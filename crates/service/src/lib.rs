@@ -18,6 +18,7 @@ pub mod deadline;
 mod dispatch;
 pub mod errors;
 mod forward;
+pub mod frames;
 mod header;
 mod health;
 mod kv;

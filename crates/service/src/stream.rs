@@ -2,6 +2,7 @@
 
 use crate::body::Body;
 use crate::errors::no_message;
+use crate::frames::Frames;
 use crate::request::decode;
 use crate::status::Status;
 use bytes::Bytes;
@@ -23,8 +24,8 @@ pub trait Requests: Send {
 ///
 /// A handler may return in the middle of a message. The transport completes that message before it sends the status.
 pub trait Responses: Send {
-    /// Sends a non-empty prefix of `framed`, which holds length-prefixed messages, and removes it from there.
-    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>>;
+    /// Sends a non-empty prefix of `framed` and removes it from there.
+    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Frames) -> Poll<Result<(), Status>>;
 
     /// Sends one response, under the response budget.
     fn send_body(&mut self, body: Body) -> BoxFuture<'_, Result<(), Status>>;

@@ -1,18 +1,15 @@
 //! The source of watch replay: committed events from the local database, and previous versions from the index.
 
+use crate::apply::replay_read::Request;
 use crate::apply::store::SharedStore;
 use crate::log::disk_reads::{DiskReadError, ThreadReads};
-use crate::watch::{CommittedEvents, History, HistoryBatch, HistoryError};
+use crate::watch::{History, HistoryBatch, HistoryError};
 use bytes::Bytes;
-use netsy_api::ids::{LeaseId, Position, Revision};
-use netsy_api::log::{Mutation, Row};
+use netsy_api::ids::{Position, Revision};
 use netsy_localdb::Readers;
-use netsy_mvcc::{Event, EventKind, KvRef, OpResult, Outcome, TxnResult, ValueError, ValueRef, ValueSource};
+use netsy_mvcc::{KeyRange, KvRef, OpResult, Outcome, TxnResult, ValueError, ValueRef, ValueSource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-/// Rows read at a time.
-const ROWS_MAX: usize = 4096;
 
 /// The watch hub's view of the node.
 pub(crate) struct StoreHistory {
@@ -43,8 +40,16 @@ impl History for StoreHistory {
         self.store.matches_database()
     }
 
-    fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError> {
-        let batch = self.events.run(move |readers| read_events(readers, from, until, bytes_max))?;
+    fn read(
+        &self,
+        from: Revision,
+        until: Revision,
+        ranges: &[KeyRange],
+        bytes_max: usize,
+    ) -> Result<HistoryBatch, HistoryError> {
+        let request = Request { from, until, ranges: ranges.to_vec(), bytes_max };
+        let store = self.store.clone();
+        let batch = self.events.run(move |readers| request.read(&store, readers))??;
         if batch.through < from && self.disk_hangs.load(Ordering::Relaxed) {
             return Err(HistoryError(format!(
                 "the disk hangs, and has yet to store revision {from}: use another node"
@@ -87,94 +92,10 @@ impl From<DiskReadError> for HistoryError {
     }
 }
 
-fn read_events(
-    readers: &Readers,
-    from: Revision,
-    until: Revision,
-    bytes_max: usize,
-) -> Result<HistoryBatch, netsy_localdb::Error> {
-    let nothing = HistoryBatch { revisions: vec![], through: Revision(from.0 - 1) };
-    let Some(first) = readers.position_of_revision(from)? else {
-        return Ok(nothing);
-    };
-
-    let mut at = Position(first.0 - 1);
-    let mut revisions: Vec<CommittedEvents> = vec![];
-    let mut bytes = 0;
-    let mut open: Option<CommittedEvents> = None;
-    loop {
-        let rows = readers.rows_after(at, ROWS_MAX, bytes_max.max(1))?;
-        // An entry's rows are stored atomically, so the last revision in the database is complete.
-        let end_of_log = rows.is_empty();
-
-        for row in rows {
-            at = row.position;
-            if open.as_ref().is_some_and(|e| e.revision != row.revision) {
-                revisions.extend(open.take());
-            }
-
-            let full = bytes >= bytes_max && !revisions.is_empty() && open.is_none();
-            if row.revision > until || full {
-                return Ok(batch(revisions, from));
-            }
-            if row.revision < from {
-                continue;
-            }
-
-            bytes += row.mutation.payload_bytes();
-            if let Some(event) = event(&row) {
-                let open = open.get_or_insert_with(|| CommittedEvents { revision: row.revision, events: vec![] });
-                open.events.push(event);
-            }
-        }
-
-        if end_of_log {
-            revisions.extend(open.take());
-            return Ok(batch(revisions, from));
-        }
-    }
-}
-
 pub(crate) fn stored_at(kv: &KvRef) -> Option<Position> {
     match kv.value {
         ValueRef::Stored(at) => Some(at),
         ValueRef::Here(_) | ValueRef::Omitted => None,
-    }
-}
-
-fn batch(revisions: Vec<CommittedEvents>, from: Revision) -> HistoryBatch {
-    let through = revisions.last().map_or(Revision(from.0 - 1), |last| last.revision);
-    HistoryBatch { revisions, through }
-}
-
-fn event(row: &Row) -> Option<Event> {
-    match &row.mutation {
-        other if !other.is_key_change() => None,
-        Mutation::Put { key, value, create_revision, version, lease } => Some(Event {
-            kind: EventKind::Put,
-            kv: KvRef {
-                key: key.clone(),
-                create_revision: *create_revision,
-                mod_revision: row.revision,
-                version: *version,
-                lease: *lease,
-                value: ValueRef::Here(value.clone()),
-            },
-            prev: None,
-        }),
-        Mutation::Delete { key } => Some(Event {
-            kind: EventKind::Delete,
-            kv: KvRef {
-                key: key.clone(),
-                create_revision: Revision(0),
-                mod_revision: row.revision,
-                version: 0,
-                lease: LeaseId(0),
-                value: ValueRef::Omitted,
-            },
-            prev: None,
-        }),
-        _ => None,
     }
 }
 
@@ -216,8 +137,8 @@ fn txn_has_stored_values(result: &TxnResult) -> bool {
 mod tests {
     use super::*;
     use crate::watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
-    use netsy_api::ids::{LogIndex, Term, UnixMillis};
-    use netsy_api::log::Entry;
+    use netsy_api::ids::{LeaseId, LogIndex, Term, UnixMillis};
+    use netsy_api::log::{Entry, Mutation, Row};
     use netsy_localdb::{Batch, LocalDb, LogEnd, OpenOptions, RestoreEnd, TermRun, Uploaded};
     use netsy_mvcc::{Store, StoreConfig};
     use std::collections::VecDeque;

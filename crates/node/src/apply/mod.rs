@@ -6,6 +6,7 @@ pub(crate) mod fetched;
 pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod records;
+mod replay_read;
 pub(crate) mod rules;
 pub(crate) mod stall;
 pub(crate) mod store;

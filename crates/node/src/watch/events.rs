@@ -6,6 +6,7 @@ use bytes::Bytes;
 use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{Event, KvRef, ValueRef};
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -29,13 +30,15 @@ pub(super) fn memory_bytes(kv: &KvRef) -> usize {
     kv.key.len() + value
 }
 
+/// An event's approximate memory use.
+pub(crate) fn event_bytes(event: &Event) -> usize {
+    EVENT_OVERHEAD_BYTES + memory_bytes(&event.kv) + event.prev.as_ref().map_or(0, memory_bytes)
+}
+
 impl CommittedEvents {
     /// Approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.events
-            .iter()
-            .map(|e| EVENT_OVERHEAD_BYTES + memory_bytes(&e.kv) + e.prev.as_ref().map_or(0, memory_bytes))
-            .sum()
+        self.events.iter().map(event_bytes).sum()
     }
 }
 
@@ -49,11 +52,11 @@ pub struct Encoded {
 }
 
 impl Encoded {
-    /// The bytes of events `first..end`.
-    pub fn slice(&self, first: u32, end: u32) -> &[u8] {
+    /// Where events `first..end` are in `bytes`.
+    pub fn span(&self, first: u32, end: u32) -> Range<usize> {
         let start = if first == 0 { 0 } else { self.ends[first as usize - 1] };
         let stop = if end == 0 { 0 } else { self.ends[end as usize - 1] };
-        &self.bytes[start..stop]
+        start..stop
     }
 }
 
@@ -260,7 +263,8 @@ impl Selection {
             Self::Run { first, end } => (Some((*first, *end)), &[][..]),
             Self::Picks(picks) => (None, &picks[..]),
         };
-        run.into_iter().chain(picks.iter().map(|&at| (at, at + 1)))
+        let adjacent = picks.chunk_by(|at, next| at + 1 == *next);
+        run.into_iter().chain(adjacent.map(|picks| (picks[0], picks[picks.len() - 1] + 1)))
     }
 
     /// The indexes, ascending.

@@ -3,7 +3,7 @@
 use super::events::CommittedEvents;
 use bytes::Bytes;
 use netsy_api::ids::{Position, Revision};
-use netsy_mvcc::KvRef;
+use netsy_mvcc::{KeyRange, KvRef};
 use std::fmt;
 
 /// Why history could not be read. The streams that needed it are closed with this error.
@@ -45,10 +45,17 @@ pub trait History: Send + Sync + 'static {
     /// compaction that `compact_revision` reports only once this is true again.
     fn is_whole(&self) -> bool;
 
-    /// Reads whole revisions in `from..=until`, without previous key-values.
+    /// Reads whole revisions in `from..=until`, without previous key-values. It may leave out the events that are outside
+    /// `ranges`.
     ///
-    /// Stops at about `bytes_max` bytes of keys and values, but returns at least one revision if there is any.
-    fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError>;
+    /// Stops at about `bytes_max` bytes of events, but covers at least one revision if there is any.
+    fn read(
+        &self,
+        from: Revision,
+        until: Revision,
+        ranges: &[KeyRange],
+        bytes_max: usize,
+    ) -> Result<HistoryBatch, HistoryError>;
 
     /// Returns each key as of the given revision, with its value `Here`; `None` if it did not exist or is compacted.
     fn previous(&self, wanted: &[(Bytes, Revision)]) -> Result<Vec<Option<KvRef>>, HistoryError>;

@@ -45,6 +45,7 @@ mod state;
 mod stream;
 mod ticks;
 
+pub(crate) use events::event_bytes;
 pub use events::{CommittedEvents, Encoded, RevisionEvents, Selection};
 pub use history::{History, HistoryBatch, HistoryError};
 pub use hub::{WatchHub, WatchStats};

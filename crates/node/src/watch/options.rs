@@ -11,7 +11,7 @@ pub struct WatchOptions {
     pub recent_bytes_max: usize,
     /// The most revisions of those recent events.
     pub recent_revisions_max: usize,
-    /// Bytes of rows read from the database in one replay round.
+    /// Bytes of events that one replay round reads.
     pub replay_batch_bytes_max: usize,
     /// Watchers that share the rows of one replay round.
     pub replay_watchers_max: usize,
@@ -31,7 +31,7 @@ impl Default for WatchOptions {
             watch_backlog_bytes_max: 4 << 20,
             recent_bytes_max: 8 << 20,
             recent_revisions_max: 8192,
-            replay_batch_bytes_max: 1 << 20,
+            replay_batch_bytes_max: 512 << 10,
             replay_watchers_max: 512,
             replay_deliveries_max: 65_536,
             replay_previous_max: 256,

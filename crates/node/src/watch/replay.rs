@@ -12,7 +12,7 @@ use netsy_api::ids::Revision;
 use netsy_mvcc::watch_match::Matcher;
 use netsy_mvcc::{EventKind, KeyRange};
 use netsy_runtime::simulation::{self, Work};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -137,10 +137,12 @@ impl Shared {
                 if from < compacted || !self.history.is_whole() {
                     return Ok(nothing(compacted));
                 }
-                match self.history.read(from, until, self.options.replay_batch_bytes_max) {
+                let ranges: BTreeSet<&KeyRange> = targets.iter().map(|target| &*target.wanted.range).collect();
+                let ranges: Vec<KeyRange> = ranges.into_iter().cloned().collect();
+                match self.history.read(from, until, &ranges, self.options.replay_batch_bytes_max) {
                     Ok(batch) => (batch.revisions.into_iter().map(Arc::new).collect(), batch.through, true),
-                    // A concurrent compaction removed the rows, which is not a failure.
-                    Err(_) if from < self.history.compact_revision() => {
+                    // A concurrent compaction or a snapshot removed the rows, which is not a failure.
+                    Err(_) if !self.history.is_whole() || from < self.history.compact_revision() => {
                         return Ok(nothing(self.history.compact_revision()));
                     }
                     Err(error) => return Err(error),
@@ -392,7 +394,8 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     let event_bytes = replayed.parts.iter().filter(|(e, _)| !e.is_charged(stream_uid)).map(|(e, _)| e.bytes()).sum();
     let mut queue = stream.queue.append();
     let item = WatchItem::Replayed(Box::new(replayed));
-    if !queue.fits(item.overhead_bytes() + event_bytes) {
+    // A watcher's batch is read only for a queue that is at most half full. Refusing the batch then would waste that read.
+    if queue.is_over_half_full() && !queue.fits(item.overhead_bytes() + event_bytes) {
         return false;
     }
 
@@ -436,7 +439,7 @@ impl Joining {
         if next > state.published {
             return state.set_phase(at, Phase::Synced);
         }
-        let Some(parts) = self.rest(state, at, next) else { return state.wait(at, next, None) };
+        let Some(parts) = self.rest(state, at, next) else { return state.wait_for_space(at, next) };
         if append(state, at, parts, wakers) {
             state.set_phase(at, Phase::Synced);
         } else {

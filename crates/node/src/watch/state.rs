@@ -423,6 +423,17 @@ impl State {
         self.set_phase(at, Phase::Waiting { next, turn });
     }
 
+    /// Queues a watcher for replay once its stream can take another batch.
+    pub(super) fn wait_for_space(&mut self, at: u32, next: Revision) {
+        let slot = self.watchers[at as usize].as_ref().map(|watcher| watcher.stream);
+        let stream = slot.and_then(|slot| self.stream(slot));
+        if stream.is_some_and(|stream| stream.queue.append().is_over_half_full()) {
+            self.park(at, next);
+        } else {
+            self.wait(at, next, None);
+        }
+    }
+
     /// Parks a watcher until its stream's queue has space. The queue drains without the hub's lock, so it may be empty
     /// by now; the watcher then waits for replay instead.
     pub(super) fn park(&mut self, at: u32, next: Revision) {

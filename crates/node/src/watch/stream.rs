@@ -102,6 +102,10 @@ impl Appender<'_> {
         self.queue.items.is_empty() || self.queue.bytes.saturating_add(bytes) <= self.bytes_max
     }
 
+    pub(super) fn is_over_half_full(&self) -> bool {
+        self.queue.bytes > self.bytes_max / 2
+    }
+
     pub(super) fn push(&mut self, item: WatchItem, event_bytes: usize) {
         let queued = Queued::new(item, event_bytes);
         self.queue.bytes += queued.bytes;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
-use netsy_mvcc::{Event, EventKind, KvRef, ValueRef};
+use netsy_mvcc::{Event, EventKind, KeyRange, KvRef, ValueRef};
 use netsy_node::watch::{CommittedEvents, History, HistoryBatch, HistoryError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -213,7 +213,13 @@ impl History for World {
         self.lock().installed.is_none()
     }
 
-    fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError> {
+    fn read(
+        &self,
+        from: Revision,
+        until: Revision,
+        ranges: &[KeyRange],
+        bytes_max: usize,
+    ) -> Result<HistoryBatch, HistoryError> {
         self.interrupt();
         let state = self.lock();
         if state.broken {
@@ -227,6 +233,7 @@ impl History for World {
         }
         for (&revision, changes) in state.changes.range(from..=until) {
             let rows = changes.iter().filter(|c| !state.removed.contains(&c.position));
+            let rows = rows.filter(|c| ranges.iter().any(|range| range.contains(&c.key)));
             let events: Vec<Event> = rows.map(|c| Event { prev: None, ..c.event(revision) }).collect();
             bytes += events.iter().map(|e| e.kv.key.len() + 8).sum::<usize>();
             if !events.is_empty() {

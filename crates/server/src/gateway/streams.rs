@@ -11,6 +11,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt, TryFutureExt};
 use netsy_service::body::Body;
 use netsy_service::errors::cancelled;
+use netsy_service::frames::Frames;
 use netsy_service::status::{Code, Status};
 use netsy_service::stream::{Requests, Responses};
 use std::sync::Arc;
@@ -95,9 +96,9 @@ impl JsonRequests {
 pub(super) struct JsonResponses(pub(super) Sender<Result<Body, Status>>);
 
 impl Responses for JsonResponses {
-    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>> {
+    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Frames) -> Poll<Result<(), Status>> {
         ready!(self.0.poll_ready(cx)).map_err(|_| cancelled())?;
-        Poll::Ready(self.0.start_send(Ok(Body::Whole(std::mem::take(framed)))).map_err(|_| cancelled()))
+        Poll::Ready(self.0.start_send(Ok(Body::Whole(framed.take_all()))).map_err(|_| cancelled()))
     }
 
     fn send_body(&mut self, body: Body) -> BoxFuture<'_, Result<(), Status>> {

@@ -13,6 +13,7 @@ use h2::SendStream;
 use h2::server::SendResponse;
 use netsy_service::body::{Body, LongBody, framed};
 use netsy_service::errors::cancelled;
+use netsy_service::frames::Frames;
 use netsy_service::request::decode;
 use netsy_service::stream::{Requests, Responses};
 use prost::Message;
@@ -85,13 +86,15 @@ pub struct ResponseSink {
     shared: Arc<ConnShared>,
     /// The rest of a partly sent message. It is kept here so that a handler may return at any time.
     unsent: Bytes,
+    /// The same for the messages of [`Self::poll_send`].
+    polled: Frames,
     /// The pieces that follow `unsent`, if the message is a long one.
     long: Option<Box<LongBody>>,
 }
 
 impl ResponseSink {
     pub(crate) fn new(send: SendResponse<Bytes>, shared: Arc<ConnShared>) -> Self {
-        Self { send, stream: None, shared, unsent: Bytes::new(), long: None }
+        Self { send, stream: None, shared, unsent: Bytes::new(), polled: Frames::default(), long: None }
     }
 
     /// Sends the response headers now, rather than with the first response. Fails if the client is gone.
@@ -128,10 +131,10 @@ impl ResponseSink {
     }
 
     /// Sends as much of `bytes` as flow control allows, waiting until it allows some. Fails if the client is gone.
-    pub fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), Status>> {
+    pub fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &mut Frames) -> Poll<Result<(), Status>> {
         netsy_runtime::activity::record();
         let stream = self.open()?;
-        stream.reserve_capacity(bytes.len());
+        stream.reserve_capacity(bytes.contiguous_bytes());
         let mut capacity = stream.capacity();
         while capacity == 0 {
             capacity = match ready!(stream.poll_capacity(cx)) {
@@ -139,10 +142,8 @@ impl ResponseSink {
                 Some(Err(_)) | None => return Poll::Ready(Err(cancelled())),
             };
         }
-        let part = bytes.split_to(capacity.min(bytes.len()));
-        let sent = stream.send_data(part, false).map_err(|_| cancelled());
-        // Even an empty slice would keep the buffer alive.
-        self.unsent = if bytes.is_empty() { Bytes::new() } else { bytes.clone() };
+        let sent = stream.send_data(bytes.take(capacity), false).map_err(|_| cancelled());
+        self.polled = bytes.clone();
         Poll::Ready(sent)
     }
 
@@ -169,17 +170,25 @@ impl ResponseSink {
             let _ = drain.wait_for(|&draining| draining).await;
             tokio::time::sleep(LAST_MESSAGE_WAIT_MAX).await;
         };
+        let send_rest = async {
+            self.send_unsent().await?;
+            let mut rest = std::mem::take(&mut self.polled);
+            while !rest.is_empty() {
+                poll_fn(|cx| self.poll_send(cx, &mut rest)).await?;
+            }
+            Ok::<(), Status>(())
+        };
         tokio::select! {
             biased;
             // An error means that the client is gone.
-            _ = self.send_unsent() => {}
+            _ = send_rest => {}
             () = is_overdue => {}
         }
     }
 
     /// Ends the call, between two messages.
     pub(crate) async fn finish(&mut self, outcome: &Result<(), Status>) {
-        if !self.unsent.is_empty() {
+        if !self.unsent.is_empty() || !self.polled.is_empty() {
             // Boxed to keep this rare path out of every stream's future.
             Box::pin(self.complete_message()).await;
         }
@@ -213,7 +222,7 @@ impl<M> Requests for RequestStream<M> {
 }
 
 impl Responses for ResponseSink {
-    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>> {
+    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Frames) -> Poll<Result<(), Status>> {
         Self::poll_send(self, cx, framed)
     }
 

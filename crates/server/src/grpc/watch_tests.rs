@@ -21,7 +21,7 @@ use netsy_api::etcdserverpb::{
 use netsy_api::ids::{LeaseId, Position, Revision, Term};
 use netsy_api::mvccpb::event::EventType;
 use netsy_clients::watch_client::WatchClient;
-use netsy_mvcc::{Event, EventKind, KvRef, ValueRef};
+use netsy_mvcc::{Event, EventKind, KeyRange, KvRef, ValueRef};
 use netsy_node::watch::{CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
 use netsy_service::Metadata;
 use netsy_service::rpc::{Flow, Rpc};
@@ -66,7 +66,13 @@ impl History for Store {
         true
     }
 
-    fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError> {
+    fn read(
+        &self,
+        from: Revision,
+        until: Revision,
+        _: &[KeyRange],
+        bytes_max: usize,
+    ) -> Result<HistoryBatch, HistoryError> {
         let past = self.0.lock();
         let mut batch = HistoryBatch { revisions: Vec::new(), through: Revision(from.0 - 1) };
         let mut bytes = 0;

@@ -2,6 +2,7 @@
 
 use crate::body::{Body, PREFIX_BYTES};
 use crate::errors::{cancelled, server_stopped, status};
+use crate::frames::Frames;
 use crate::request::decode;
 use crate::rpc::Rpc;
 use crate::status::Status;
@@ -103,9 +104,8 @@ struct Outgoing<'a> {
 }
 
 impl Responses for Outgoing<'_> {
-    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>> {
-        let sent =
-            ready!(self.responses.poll_ready(cx)).and_then(|()| self.responses.start_send(std::mem::take(framed)));
+    fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Frames) -> Poll<Result<(), Status>> {
+        let sent = ready!(self.responses.poll_ready(cx)).and_then(|()| self.responses.start_send(framed.take_all()));
         Poll::Ready(sent.map_err(|_| cancelled()))
     }
 

@@ -8,11 +8,11 @@ use crate::body::Body;
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{no_leader, server_stopped, status, timed_out};
+use crate::frames::Frames;
 use crate::request::Request;
 use crate::rpc::Rpc;
 use crate::status::Status;
 use crate::stream::{Requests, Responses};
-use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use netsy_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -36,7 +36,7 @@ pub(crate) async fn keep_alive(
     let mut renewals = FuturesOrdered::new();
     // The unsent part of a response. Keep reading requests while it is blocked: a partly decompressed request would
     // stall all compressed requests on the connection.
-    let mut sending = Bytes::new();
+    let mut sending = Frames::default();
     // How the stream ends, once the pending renewals have their responses.
     let mut end = None;
 
@@ -59,7 +59,7 @@ pub(crate) async fn keep_alive(
             }
             Some(response) = renewals.next(), if sending.is_empty() => {
                 let response: Body = response?;
-                sending = response.into_contiguous(service.node.response_budget()).await.map_err(status)?;
+                sending = response.into_contiguous(service.node.response_budget()).await.map_err(status)?.into();
             }
             request = requests.next(), if end.is_none() && renewals.len() < RENEWALS_MAX => match request {
                 Ok(Some(request)) => {

@@ -2,6 +2,7 @@
 
 use crate::body::PREFIX_BYTES;
 use crate::body::put_prefix;
+use crate::frames::FramesWriter;
 use crate::kv::messages::key_value;
 use crate::status::{Code, Status};
 use bytes::{BufMut, BytesMut};
@@ -13,7 +14,7 @@ use netsy_mvcc::{Event, EventKind};
 use netsy_node::watch::{Encoded, RevisionEvents, Selection};
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 /// Field numbers and wire types of WatchResponse, as tag bytes.
 const HEADER_TAG: u8 = 0x0a;
@@ -25,6 +26,20 @@ const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Events of one revision for one watcher.
 pub(super) type Part<'a> = (&'a RevisionEvents, &'a Selection);
+
+/// The adjacent events `first..end` of one revision.
+#[derive(Clone, Copy)]
+struct Run<'a> {
+    encoded: &'a Encoded,
+    first: u32,
+    end: u32,
+}
+
+impl Run<'_> {
+    fn span(self) -> Range<usize> {
+        self.encoded.span(self.first, self.end)
+    }
+}
 
 /// The watcher that a response is for, and its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,21 +91,21 @@ impl Encoder {
         &mut self,
         to: Recipient,
         parts: impl Iterator<Item = Part<'a>> + Clone,
-        out: &mut BytesMut,
+        out: &mut FramesWriter,
     ) -> Result<u64, Status> {
         let mut revisions = parts.clone().map(|(events, _)| events.revision());
         let Some(first) = revisions.next() else { return Ok(0) };
         let last = revisions.last().unwrap_or(first);
 
-        let slices = parts.flat_map(move |(events, selection)| {
+        let runs = parts.flat_map(move |(events, selection)| {
             let encoded = events.encoded(to.prev_kv, encode_events);
-            selection.runs().map(move |(first, end)| encoded.slice(first, end))
+            selection.runs().map(move |(first, end)| Run { encoded, first, end })
         });
-        let length: usize = slices.clone().map(<[u8]>::len).sum();
+        let length: usize = runs.clone().map(|run| run.span().len()).sum();
         if to.fragment && length >= self.fragment_bytes {
-            return self.put_fragments(to, first..=last, slices, out);
+            return self.put_fragments(to, first..=last, runs, out);
         }
-        self.put(to.watch_id, last, false, length, slices, out)?;
+        self.put(to.watch_id, last, false, length, runs, out)?;
         Ok(1)
     }
 
@@ -100,26 +115,29 @@ impl Encoder {
         &mut self,
         to: Recipient,
         revisions: RangeInclusive<Revision>,
-        slices: impl Iterator<Item = &'a [u8]>,
-        out: &mut BytesMut,
+        runs: impl Iterator<Item = Run<'a>>,
+        out: &mut FramesWriter,
     ) -> Result<u64, Status> {
-        let events: Vec<&[u8]> = slices.flat_map(each_event).collect();
-        let mut first = 0;
-        let mut count = 0;
-        while first < events.len() {
-            let mut end = first + 1;
-            let mut length = events[first].len();
-            while end < events.len() && length + events[end].len() < self.fragment_bytes {
-                length += events[end].len();
-                end += 1;
+        let before = Revision(revisions.start().0 - 1);
+        let mut fragment = Vec::new();
+        let mut length = 0;
+        let mut count = 1;
+        for mut run in runs {
+            for event in run.first..run.end {
+                let event_length = run.encoded.span(event, event + 1).len();
+                if length > 0 && length + event_length >= self.fragment_bytes {
+                    fragment.push(Run { end: event, ..run });
+                    self.put(to.watch_id, before, true, length, fragment.drain(..), out)?;
+                    run.first = event;
+                    length = 0;
+                    count += 1;
+                }
+                length += event_length;
             }
-
-            let fragment = end < events.len();
-            let revision = if fragment { Revision(revisions.start().0 - 1) } else { *revisions.end() };
-            self.put(to.watch_id, revision, fragment, length, events[first..end].iter().copied(), out)?;
-            count += 1;
-            first = end;
+            fragment.push(run);
         }
+
+        self.put(to.watch_id, *revisions.end(), false, length, fragment.into_iter(), out)?;
         Ok(count)
     }
 
@@ -129,8 +147,8 @@ impl Encoder {
         revision: Revision,
         fragment: bool,
         events_length: usize,
-        events: impl Iterator<Item = &'a [u8]>,
-        out: &mut BytesMut,
+        runs: impl Iterator<Item = Run<'a>>,
+        out: &mut FramesWriter,
     ) -> Result<(), Status> {
         let header = self.header(revision);
         let id_length = if watch_id == 0 { 0 } else { 1 + encoded_len_varint(watch_id as u64) };
@@ -146,16 +164,17 @@ impl Encoder {
         }
 
         out.reserve(PREFIX_BYTES + length);
-        put_prefix(out, length);
-        out.put_slice(header);
+        let buffer = &mut out.buffer;
+        put_prefix(buffer, length);
+        buffer.put_slice(header);
         if watch_id != 0 {
-            out.put_u8(WATCH_ID_TAG);
-            encode_varint(watch_id as u64, out);
+            buffer.put_u8(WATCH_ID_TAG);
+            encode_varint(watch_id as u64, buffer);
         }
         if fragment {
-            out.put_slice(&[FRAGMENT_TAG, 1]);
+            buffer.put_slice(&[FRAGMENT_TAG, 1]);
         }
-        events.for_each(|event| out.put_slice(event));
+        runs.for_each(|run| out.share(&run.encoded.bytes, run.span()));
         Ok(())
     }
 
@@ -174,35 +193,21 @@ impl Encoder {
 
 /// Encodes a revision's events as they appear in a response, each with its tag and length.
 fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
-    let mut bytes = BytesMut::new();
-    let mut ends = Vec::with_capacity(events.len());
-    for event in events {
-        let wire = WireEvent {
-            r#type: match event.kind {
-                EventKind::Put => EventType::Put as i32,
-                EventKind::Delete => EventType::Delete as i32,
-            },
-            kv: Some(key_value(&event.kv)),
-            prev_kv: if with_prev { event.prev.as_ref().map(key_value) } else { None },
-        };
+    let wire = |event: &Event| WireEvent {
+        r#type: match event.kind {
+            EventKind::Put => EventType::Put as i32,
+            EventKind::Delete => EventType::Delete as i32,
+        },
+        kv: Some(key_value(&event.kv)),
+        prev_kv: if with_prev { event.prev.as_ref().map(key_value) } else { None },
+    };
+    let events: Vec<WireEvent> = events.iter().map(wire).collect();
 
-        bytes.reserve(wire.encoded_len() + 8);
-        prost::encoding::message::encode(EVENTS_FIELD, &wire, &mut bytes);
+    let mut bytes = BytesMut::with_capacity(prost::encoding::message::encoded_len_repeated(EVENTS_FIELD, &events));
+    let mut ends = Vec::with_capacity(events.len());
+    for event in &events {
+        prost::encoding::message::encode(EVENTS_FIELD, event, &mut bytes);
         ends.push(bytes.len());
     }
     Encoded { bytes: bytes.freeze(), ends }
-}
-
-/// Splits a run of encoded events into individual events.
-fn each_event(run: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut rest = run;
-    std::iter::from_fn(move || {
-        let mut after_tag = rest.get(1..)?;
-        let before = after_tag.len();
-        let length = prost::encoding::decode_varint(&mut after_tag).ok()? as usize;
-        let whole = 1 + (before - after_tag.len()) + length;
-        let (event, after) = rest.split_at_checked(whole)?;
-        rest = after;
-        Some(event)
-    })
 }

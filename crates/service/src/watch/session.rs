@@ -4,9 +4,10 @@ use super::encode::{Encoder, Recipient};
 use super::gate::Gate;
 use super::guard::Guard;
 use crate::errors::{cancelled, no_leader, server_stopped};
+use crate::frames::{Frames, FramesWriter};
 use crate::status::{Code, Status, code_name};
 use crate::stream::{Requests, Responses};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -44,9 +45,9 @@ pub(super) struct Session<'a> {
     /// How many deliveries or parts of the first item are already encoded.
     done: usize,
     encoder: Encoder,
-    out: BytesMut,
+    out: FramesWriter,
     /// The bytes that are being sent.
-    sending: Bytes,
+    sending: Frames,
     /// Message counts since the last `take_counts`.
     received: u64,
     sent: u64,
@@ -71,8 +72,8 @@ impl<'a> Session<'a> {
             items: VecDeque::new(),
             done: 0,
             encoder,
-            out: BytesMut::new(),
-            sending: Bytes::new(),
+            out: FramesWriter::default(),
+            sending: Frames::default(),
             received: 0,
             sent: 0,
         }
@@ -109,7 +110,7 @@ impl<'a> Session<'a> {
                 Ok(nothing_more) => nothing_more,
                 Err(status) => return Poll::Ready(Err(status)),
             };
-            self.sending = std::mem::take(&mut self.out).freeze();
+            self.sending = std::mem::take(&mut self.out).finish();
         }
     }
 
@@ -206,7 +207,7 @@ impl<'a> Session<'a> {
                     if before == 0 {
                         // The other watchers' responses will have about the same size.
                         let rest = self.out.len().saturating_mul(deliveries.len() - self.done);
-                        self.out.reserve(rest.min(OUT_BYTES));
+                        self.out.buffer.reserve(rest.min(OUT_BYTES));
                     }
                 }
                 self.done = 0;
@@ -221,7 +222,7 @@ impl<'a> Session<'a> {
                     response.cancel_reason =
                         format!("rpc error: code = {} desc = {}", code_name(refusal.code), refusal.message);
                 }
-                self.encoder.put_plain(response, revision, &mut self.out);
+                self.encoder.put_plain(response, revision, &mut self.out.buffer);
                 self.sent += 1;
                 Ok(())
             }

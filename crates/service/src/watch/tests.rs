@@ -3,6 +3,7 @@
 use super::encode::Encoder;
 use super::session::Session;
 use crate::body::{Body, PREFIX_BYTES};
+use crate::frames::Frames;
 use crate::status::Status;
 use crate::stream::{Requests, Responses};
 use bytes::{Buf, Bytes, BytesMut};
@@ -14,7 +15,7 @@ use netsy_api::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use netsy_api::ids::{LeaseId, Position, Revision};
-use netsy_mvcc::{Event, EventKind, KvRef, ValueRef};
+use netsy_mvcc::{Event, EventKind, KeyRange, KvRef, ValueRef};
 use netsy_node::watch::{ALL_WATCHES, CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -47,7 +48,7 @@ impl History for Log {
         true
     }
 
-    fn read(&self, from: Revision, until: Revision, _: usize) -> Result<HistoryBatch, HistoryError> {
+    fn read(&self, from: Revision, until: Revision, _: &[KeyRange], _: usize) -> Result<HistoryBatch, HistoryError> {
         let log = self.0.lock();
         let through = Revision(until.0.min(from.0 + 5));
         let committed = |at: i64| CommittedEvents { revision: Revision(at), events: log[at as usize - 2].clone() };
@@ -101,11 +102,11 @@ impl Requests for Incoming {
 struct Wire(BytesMut);
 
 impl Responses for Wire {
-    fn poll_send(&mut self, _: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>> {
+    fn poll_send(&mut self, _: &mut Context<'_>, framed: &mut Frames) -> Poll<Result<(), Status>> {
         if !self.0.is_empty() {
             return Poll::Pending;
         }
-        self.0.extend_from_slice(&std::mem::take(framed));
+        self.0.extend_from_slice(&framed.take_all());
         Poll::Ready(Ok(()))
     }
 

@@ -1,0 +1,98 @@
+//! Finds the changes of a few keys in the index, so that their watchers need not read the changes of all other keys.
+
+use crate::block::KeyParts;
+use crate::key_index::Version;
+use crate::key_range::KeyRange;
+use crate::store::Store;
+use crate::types::{Event, EventKind, KvRef, ValueRef};
+use netsy_api::ids::Revision;
+use std::ops::{ControlFlow, RangeInclusive};
+
+/// The changes of some key ranges.
+#[derive(Debug)]
+pub struct Changes {
+    /// In log order, without previous key-values.
+    pub events: Vec<Event>,
+    /// No change up to this revision is missing, unless a compaction has removed it.
+    pub through: Revision,
+}
+
+/// The earliest changes among those that were offered.
+struct Earliest<'a> {
+    found: Vec<(KeyParts<'a>, &'a Version)>,
+    through: Revision,
+    count: usize,
+    /// The length at which `found` is trimmed again.
+    trim_at: usize,
+}
+
+impl<'a> Earliest<'a> {
+    fn offer(&mut self, key: KeyParts<'a>, versions: impl Iterator<Item = &'a Version>) {
+        for version in versions {
+            if version.main > self.through {
+                return;
+            }
+
+            self.found.push((key, version));
+            if self.found.len() >= self.trim_at {
+                self.trim();
+            }
+        }
+    }
+
+    /// Keeps `count` changes, and the rest of the last one's revision.
+    fn trim(&mut self) {
+        if self.found.len() > self.count {
+            let (_, (_, last), _) = self.found.select_nth_unstable_by_key(self.count - 1, |(_, version)| version.main);
+            self.through = last.main;
+            self.found.retain(|(_, version)| version.main <= self.through);
+        }
+        self.trim_at = 2 * self.found.len().max(self.count);
+    }
+}
+
+impl Store {
+    /// The first changes of `ranges` within `revisions`: about `events_max`, and always whole revisions. `None` if the ranges have
+    /// more than `keys_max` keys, deleted ones included.
+    pub fn changes(
+        &self,
+        ranges: &[KeyRange],
+        revisions: RangeInclusive<Revision>,
+        events_max: usize,
+        keys_max: usize,
+    ) -> Option<Changes> {
+        let (from, until) = revisions.into_inner();
+        let count = events_max.max(1);
+        let mut earliest =
+            Earliest { found: Vec::new(), through: until.min(self.visible.revision), count, trim_at: 2 * count };
+
+        let mut keys = 0;
+        for range in ranges {
+            self.index.for_each(range, None, |key, versions| {
+                keys += 1;
+                earliest.offer(key, versions.since(from));
+                if keys > keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            if keys > keys_max {
+                return None;
+            }
+        }
+        earliest.trim();
+
+        // Ranges may overlap.
+        let Earliest { mut found, through, .. } = earliest;
+        found.sort_unstable_by_key(|(_, version)| version.position);
+        found.dedup_by_key(|(_, version)| version.position);
+        let events = found.into_iter().map(|(key, version)| self.event(key, version)).collect();
+        Some(Changes { events, through })
+    }
+
+    fn event(&self, key: KeyParts<'_>, version: &Version) -> Event {
+        let kv = self.kv(key.to_vec().into(), version);
+        if version.is_live() {
+            Event { kind: EventKind::Put, kv, prev: None }
+        } else {
+            Event { kind: EventKind::Delete, kv: KvRef { value: ValueRef::Omitted, ..kv }, prev: None }
+        }
+    }
+}
