@@ -9,6 +9,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `point` | A revision or a time |
+//! | `departure` | A bucket's record of its cluster's move |
 //! | `error` | Errors |
 //! | `retention` | How long a backup keeps its points |
 //! | `temporary` | Temporary files |
