@@ -40,6 +40,12 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
     let _listeners = bind_new_addresses(next, running).await?;
     let Some(Running { node, started, urls: History(passed), .. }) = running else { return Ok(()) };
 
+    // A start keeps the member's peer URLs for as long as they lead to it, whatever its flags say.
+    let mut next = next.clone();
+    if urls_of(&started.peers).iter().any(|url| describe_foreign_port(&next.peers, url).is_none()) {
+        next.peers.advertised.clone_from(&started.peers.advertised);
+    }
+
     // The peers dial the URLs that are in use, so only other ones need a test here.
     let dials_peer_urls = next.peers.advertised != started.peers.advertised;
     // The settings may have been edited before the first rehearsal.
@@ -50,7 +56,7 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
 
     let own_urls: Vec<_> =
         [&started.clients, &started.peers].into_iter().flat_map(urls_of).map(|url| url.to_string()).collect();
-    let results = test_urls(next, dials_peer_urls).await;
+    let results = test_urls(&next, dials_peer_urls).await;
     let mut passed = passed.lock();
     let mut warning = None;
     let mut obstacle = None;
