@@ -111,10 +111,15 @@ impl Store {
             let version = self.index.get(key).and_then(|versions| versions.at(self.visible.revision));
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
+        let settled = keys.len();
         keys.extend(in_flight.into_iter().filter(is_attached));
-        // This merges the two sorted runs.
-        keys.sort();
-        keys.into_iter().map(Bytes::copy_from_slice).collect()
+        if keys.len() > settled {
+            keys.sort();
+        }
+
+        // One allocation serves all keys.
+        let mut all = Bytes::from(keys.concat());
+        keys.iter().map(|key| all.split_to(key.len())).collect()
     }
 
     /// The number of leases at the head.

@@ -243,6 +243,7 @@ impl Shared {
         let mut state = self.state.lock();
         let mut joining = Joining { budget: self.options.join_events_max, prepared: HashMap::new() };
         let mut worked = false;
+        let mut served = Vec::new();
 
         // Group by stream, so that a stream is charged once for events that several of its watchers receive.
         let mut order: Vec<usize> = (0..targets.len()).collect();
@@ -274,7 +275,12 @@ impl Shared {
                 state.park(target.at, target.next);
                 continue;
             }
-            joining.advance(&mut state, target.at, found.through.next(), &mut wakers);
+            served.push(target.at);
+        }
+
+        // Only now is it known which queues are full. The watchers of a stream then all wait or all park, and share the next batch.
+        for at in served {
+            joining.advance(&mut state, at, found.through.next(), &mut wakers);
         }
 
         drop(state);

@@ -45,9 +45,7 @@ pub(crate) fn range_response(
     put_prefix(&mut out, length);
     head.encode_raw(&mut out);
     for kv in &result.kvs {
-        put_kv_head(RANGE_KVS, kv, &mut out);
-        out.put_slice(value_of(kv));
-        put_kv_tail(kv, &mut out);
+        put_kv(RANGE_KVS, kv, &mut out);
     }
     tail.encode_raw(&mut out);
     Ok(Body::Whole(out.freeze()))
@@ -185,7 +183,7 @@ fn value_of(kv: &KvRef) -> &[u8] {
 }
 
 /// Length of a length-delimited field of `length` bytes with a one-byte tag.
-fn field_len(length: usize) -> usize {
+pub(crate) fn field_len(length: usize) -> usize {
     1 + encoded_len_varint(length as u64) + length
 }
 
@@ -205,6 +203,13 @@ pub(crate) fn kv_len(kv: &KvRef) -> usize {
         + int_len(kv.version)
         + bytes_len(value_of(kv))
         + int_len(kv.lease.0)
+}
+
+/// Encodes the key-value as field number `field`.
+pub(crate) fn put_kv(field: u8, kv: &KvRef, out: &mut impl BufMut) {
+    put_kv_head(field, kv, out);
+    out.put_slice(value_of(kv));
+    put_kv_tail(kv, out);
 }
 
 /// Encodes the key-value as field number `field`, up to the start of the value's bytes.

@@ -54,11 +54,10 @@ pub(crate) async fn time_to_live(
 
     // Keys may have been attached since the request was authorized.
     let auth = service.node.auth();
-    found
-        .iter()
-        .flat_map(|info| &info.keys)
-        .try_for_each(|key| auth.require_read(&cx.caller, key, &[]))
-        .map_err(refused)?;
+    if auth.require_root(&cx.caller).is_err() {
+        let mut keys = found.iter().flat_map(|info| &info.keys);
+        keys.try_for_each(|key| auth.require_read(&cx.caller, key, &[])).map_err(refused)?;
+    }
 
     let header = Some(service.header());
     let response = match found {

@@ -3,12 +3,11 @@
 use crate::body::PREFIX_BYTES;
 use crate::body::put_prefix;
 use crate::frames::FramesWriter;
-use crate::kv::messages::key_value;
+use crate::kv::encode::{field_len, kv_len, put_kv};
 use crate::status::{Code, Status};
 use bytes::{BufMut, BytesMut};
 use netsy_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use netsy_api::ids::{Revision, Term};
-use netsy_api::mvccpb::Event as WireEvent;
 use netsy_api::mvccpb::event::EventType;
 use netsy_mvcc::{Event, EventKind};
 use netsy_node::watch::{Encoded, RevisionEvents, Selection};
@@ -20,7 +19,11 @@ use std::ops::{Range, RangeInclusive};
 const HEADER_TAG: u8 = 0x0a;
 const WATCH_ID_TAG: u8 = 0x10;
 const FRAGMENT_TAG: u8 = 0x38;
-const EVENTS_FIELD: u32 = 11;
+const EVENTS_TAG: u8 = 0x5a;
+/// The fields of Event.
+const TYPE_TAG: u8 = 0x08;
+const KV_FIELD: u8 = 2;
+const PREV_KV_FIELD: u8 = 3;
 /// The largest message that gRPC peers accept.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
@@ -193,21 +196,32 @@ impl Encoder {
 
 /// Encodes a revision's events as they appear in a response, each with its tag and length.
 fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
-    let wire = |event: &Event| WireEvent {
-        r#type: match event.kind {
-            EventKind::Put => EventType::Put as i32,
-            EventKind::Delete => EventType::Delete as i32,
-        },
-        kv: Some(key_value(&event.kv)),
-        prev_kv: if with_prev { event.prev.as_ref().map(key_value) } else { None },
-    };
-    let events: Vec<WireEvent> = events.iter().map(wire).collect();
-
-    let mut bytes = BytesMut::with_capacity(prost::encoding::message::encoded_len_repeated(EVENTS_FIELD, &events));
+    let total = events.iter().map(|event| field_len(event_len(event, with_prev))).sum();
+    let mut bytes = Vec::with_capacity(total);
     let mut ends = Vec::with_capacity(events.len());
-    for event in &events {
-        prost::encoding::message::encode(EVENTS_FIELD, event, &mut bytes);
+    for event in events {
+        bytes.put_u8(EVENTS_TAG);
+        encode_varint(event_len(event, with_prev) as u64, &mut bytes);
+        bytes.put_slice(type_field(event.kind));
+        put_kv(KV_FIELD, &event.kv, &mut bytes);
+        if let Some(prev) = event.prev.as_ref().filter(|_| with_prev) {
+            put_kv(PREV_KV_FIELD, prev, &mut bytes);
+        }
         ends.push(bytes.len());
     }
-    Encoded { bytes: bytes.freeze(), ends }
+    Encoded { bytes: bytes.into(), ends }
+}
+
+/// Length of the Event message.
+fn event_len(event: &Event, with_prev: bool) -> usize {
+    let prev = event.prev.as_ref().filter(|_| with_prev);
+    type_field(event.kind).len() + field_len(kv_len(&event.kv)) + prev.map_or(0, |prev| field_len(kv_len(prev)))
+}
+
+/// A put is the default, which is left out.
+fn type_field(kind: EventKind) -> &'static [u8] {
+    match kind {
+        EventKind::Put => &[],
+        EventKind::Delete => &[TYPE_TAG, EventType::Delete as u8],
+    }
 }
