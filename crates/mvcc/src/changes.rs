@@ -24,15 +24,19 @@ struct Earliest<'a> {
     count: usize,
     /// The length at which `found` is trimmed again.
     trim_at: usize,
+    /// Keys and versions.
+    visited: usize,
 }
 
 impl<'a> Earliest<'a> {
     fn offer(&mut self, key: KeyParts<'a>, versions: impl Iterator<Item = &'a Version>) {
+        self.visited += 1;
         for version in versions {
             if version.main > self.through {
                 return;
             }
 
+            self.visited += 1;
             self.found.push((key, version));
             if self.found.len() >= self.trim_at {
                 self.trim();
@@ -52,28 +56,31 @@ impl<'a> Earliest<'a> {
 }
 
 impl Store {
-    /// The first changes of `ranges` within `revisions`: about `events_max`, and always whole revisions. `None` if the ranges have
-    /// more than `keys_max` keys, deleted ones included.
+    /// The first changes of `ranges` within `revisions`: about `events_max`, and always whole revisions. `None` if that means
+    /// visiting more than `visits_max` keys and versions, deleted ones included.
     pub fn changes(
         &self,
         ranges: &[KeyRange],
         revisions: RangeInclusive<Revision>,
         events_max: usize,
-        keys_max: usize,
+        visits_max: usize,
     ) -> Option<Changes> {
         let (from, until) = revisions.into_inner();
         let count = events_max.max(1);
-        let mut earliest =
-            Earliest { found: Vec::new(), through: until.min(self.visible.revision), count, trim_at: 2 * count };
+        let mut earliest = Earliest {
+            found: Vec::new(),
+            through: until.min(self.visible.revision),
+            count,
+            trim_at: 2 * count,
+            visited: 0,
+        };
 
-        let mut keys = 0;
         for range in ranges {
             self.index.for_each(range, None, |key, versions| {
-                keys += 1;
                 earliest.offer(key, versions.since(from));
-                if keys > keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                if earliest.visited > visits_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
-            if keys > keys_max {
+            if earliest.visited > visits_max {
                 return None;
             }
         }

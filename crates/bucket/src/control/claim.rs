@@ -117,7 +117,7 @@ impl Claim {
     }
 }
 
-/// The last node has stopped in `term`, while a move was pending.
+/// The last Primary has stopped in `term`, while a move was pending.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StopToMove {
     term: Term,
@@ -136,7 +136,7 @@ impl ClusterManifest {
         extras::MOVED_TO.get(&self.extra)
     }
 
-    /// Where the cluster went or, if its last node stopped in order to move, was about to go. Another term here shows that it
+    /// Where the cluster went or, if its last Primary stopped in order to move, was about to go. Another term here shows that it
     /// has stayed.
     pub fn left_for(&self) -> Option<Destination> {
         let stop = extras::STOPPED_TO_MOVE.get(&self.extra).filter(|stop| stop.term == self.term);

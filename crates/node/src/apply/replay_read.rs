@@ -18,8 +18,10 @@ const SKIPS_PER_EVENT: usize = 4;
 const SKIPS_MAX: usize = 32_768;
 /// A skipped row counts as one more for this many bytes, because its value is read too.
 const BYTES_PER_SKIP: usize = 1_024;
-/// The keys that the index may visit while it holds the state's lock, which takes about a millisecond.
-const INDEX_KEYS_MAX: usize = 65_536;
+/// The keys and versions that the index may visit while it holds the state's lock, which takes about a millisecond.
+const INDEX_VISITS_MAX: usize = 65_536;
+/// So many visits cost a fraction of one skipped row.
+const VISITS_PER_SKIP: usize = 8;
 const INDEX_EVENTS_MAX: usize = 2_048;
 
 /// The arguments of [`History::read`](crate::watch::History::read).
@@ -52,8 +54,11 @@ impl Request {
             return Ok(Ok(sample.batch));
         }
 
+        // Each batch visits the ranges again, which must not cost more than the rows that a scan would skip for that batch.
+        let skips = sample.skipped.saturating_mul(self.bytes_max / sample.bytes.max(1));
+        let visits_max = skips.saturating_mul(VISITS_PER_SKIP).min(limit(INDEX_VISITS_MAX, 24));
         let rest = sample.batch.through.next()..=self.until;
-        let changes = store.read().changes(&self.ranges, rest, limit(INDEX_EVENTS_MAX, 3), limit(INDEX_KEYS_MAX, 12));
+        let changes = store.read().changes(&self.ranges, rest, limit(INDEX_EVENTS_MAX, 3), visits_max);
         match changes {
             Some(changes) => self.add_changes(sample, changes, readers),
             None => Ok(Ok(self.scan(readers, first, limit(SKIPS_MAX, 8))?.batch)),

@@ -15,6 +15,8 @@ use std::time::Duration;
 /// The interval starts short, because the database may have changed while the node was down, and then doubles.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Until a comparison confirms the digest, the next one comes this soon, however large the database is.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -38,11 +40,19 @@ impl Integrity {
         loop {
             hold::round("digest-comparison", tokio::time::sleep(pause)).await;
             if !self.driver.role().has_leader() {
+                pause = interval;
                 continue;
             }
             interval = (interval * 2).min(INTERVAL_MAX);
-            pause = interval.max(pause_after(self.local.readers.row_count(), self.local.readers.footprint()));
-            match self.round().await {
+            let outcome = self.round().await;
+
+            let after_scan = pause_after(self.local.readers.row_count(), self.local.readers.footprint());
+            pause = interval.max(match outcome {
+                Ok(Verdict::Confirmed | Verdict::ConfirmedByMajority) => after_scan,
+                Err(_) if !self.peers.any_connected() => Duration::ZERO,
+                _ => after_scan.min(RETRY_PAUSE_MAX),
+            });
+            match outcome {
                 // If the bucket is the wrong one, a node that rebuilds from it would be wrong again.
                 Ok(Verdict::ConfirmedByMajority) if self.driver.role().is_primary() => repair().await,
                 Ok(_) => {}

@@ -27,8 +27,8 @@
 //! - **W7** The revision of an item is a point after which its watcher can resume: every matching event from `first`
 //!   through that revision precedes the item in the queue, or is part of it. So it may be below the store's revision.
 //!
-//! A stream's queue holds at most `watch_backlog_bytes_max` plus one item. Events that do not fit are replayed from the
-//! database (W3) once the queue has drained to half.
+//! A stream's queue holds at most `watch_backlog_bytes_max` plus one revision or one replayed batch. Events that do not fit are
+//! replayed from the database (W3) once the queue has drained to half.
 
 mod events;
 mod history;

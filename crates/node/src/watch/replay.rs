@@ -401,7 +401,8 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     let mut queue = stream.queue.append();
     let item = WatchItem::Replayed(Box::new(replayed));
     // A watcher's batch is read only for a queue that is at most half full. Refusing the batch then would waste that read.
-    if queue.is_over_half_full() && !queue.fits(item.overhead_bytes() + event_bytes) {
+    // Neither does the queue gain much by refusing events that it holds already, for another watcher.
+    if event_bytes > 0 && queue.is_over_half_full() && !queue.fits(item.overhead_bytes() + event_bytes) {
         return false;
     }
 

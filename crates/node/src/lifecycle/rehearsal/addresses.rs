@@ -42,7 +42,7 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
 
     // A start keeps the member's peer URLs for as long as they lead to it, whatever its flags say.
     let mut next = next.clone();
-    if urls_of(&started.peers).iter().any(|url| describe_foreign_port(&next.peers, url).is_none()) {
+    if still_listens(&next.peers, &started.peers) {
         next.peers.advertised.clone_from(&started.peers.advertised);
     }
 
@@ -76,6 +76,15 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
     node.0.conditions.set(Kind::ClientUrlUnusable, warning);
     let remedy = "If that is intended, restart the node regardless";
     obstacle.map_or(Ok(()), |failure| Err(Obstacle::new(Step::Addresses, format!("{failure}. {remedy}"))))
+}
+
+/// Whether the `next` process would accept the connections to one of the addresses of the `started` process.
+fn still_listens(next: &Side, started: &Side) -> bool {
+    let covers = |new: &Address, old: &Address| {
+        let is_wildcard = matches!(new, Address::Tcp(socket) if socket.ip().is_unspecified());
+        new == old || is_wildcard && new.socket_addr().port() == old.socket_addr().port()
+    };
+    started.listen.iter().any(|old| next.listen.iter().any(|new| covers(new, old)))
 }
 
 impl Test {
