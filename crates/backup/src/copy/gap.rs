@@ -26,7 +26,11 @@ impl Copied {
 /// for any other source or backup.
 pub(super) async fn fill(copier: &mut Copier<'_>, head: &mut Head) -> Result<Option<BackedUp>> {
     let source = copier.source;
-    let Some(mut state) = head.state.clone().filter(|_| source.moved_to().is_some()) else { return Ok(None) };
+    if source.moved_to().is_none() {
+        return Ok(None);
+    }
+
+    let Some(mut state) = head.state.clone() else { return Ok(None) };
     let source_end = source.catalog().await?.end;
     if source_end >= state.end.seq {
         return Ok(None);

@@ -60,7 +60,9 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
         }
         let has_file = args.cluster.config.as_deref().is_some_and(|value| as_url(value).is_none());
         let mut next = loaded.config.next_start();
-        next.cluster_id.take_if(|_| !has_file && args.cluster.cluster_id.is_none());
+        if !has_file && args.cluster.cluster_id.is_none() {
+            next.cluster_id = None;
+        }
         (loaded.config, next)
     };
 

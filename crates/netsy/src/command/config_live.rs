@@ -64,7 +64,9 @@ async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Resu
 
     let traits = buckets.metrics.bucket_traits();
     // The rehearsal would repeat the store's failures.
-    if let Some(next) = next.filter(|_| failed == 0) {
+    if failed == 0
+        && let Some(next) = next
+    {
         let began = Instant::now();
         let obstacles = netsy_node::rehearse(next, Depth::Bucket).await;
         failed += obstacles.len();

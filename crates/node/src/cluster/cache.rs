@@ -160,7 +160,12 @@ impl CacheWriter {
     /// Makes the next periodic save write the file, if that was deleted or damaged.
     pub(crate) async fn forget_if_lost(self: &Arc<Self>) {
         let writer = self.clone();
-        let forget = move || writer.saved.lock().take_if(|_| CacheFile::read(&writer.data_dir).is_none()).is_some();
+        let forget = move || {
+            let mut saved = writer.saved.lock();
+            if CacheFile::read(&writer.data_dir).is_none() {
+                *saved = None;
+            }
+        };
         let _ = blocking(forget).await;
     }
 

@@ -44,7 +44,9 @@ fn of_bucket(node: &Components) -> Found {
     }
 
     // The other nodes would only repeat it.
-    if let Some(destination) = node.registry.pending_move().filter(|_| node.driver.role().is_primary()) {
+    if node.driver.role().is_primary()
+        && let Some(destination) = node.registry.pending_move()
+    {
         let message = format!("the cluster moves to {} once a voter starts with that bucket", destination.url);
         found.push((Kind::BucketMovePending, Occurrence::new("bucket", message)));
     }

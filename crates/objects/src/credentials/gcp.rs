@@ -174,7 +174,8 @@ mod external {
             }
             // The library's general builder would read the standard variable, also for a target.
             let refuse = |why: &str| BucketError::refused("open", "", format!("{}: {why}", self.name));
-            let (file, scopes) = (self.file.clone(), [self.scope]);
+            let file = self.file.clone();
+            let scopes = [self.scope];
             let built = match self.file["type"].as_str() {
                 Some("external_account") => {
                     external_account::Builder::new(file).with_scopes(scopes).build_access_token_credentials()

@@ -204,7 +204,7 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
         encode_varint(event_len(event, with_prev) as u64, &mut bytes);
         bytes.put_slice(type_field(event.kind));
         put_kv(KV_FIELD, &event.kv, &mut bytes);
-        if let Some(prev) = event.prev.as_ref().filter(|_| with_prev) {
+        if with_prev && let Some(prev) = &event.prev {
             put_kv(PREV_KV_FIELD, prev, &mut bytes);
         }
         ends.push(bytes.len());
@@ -214,7 +214,7 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
 
 /// Length of the Event message.
 fn event_len(event: &Event, with_prev: bool) -> usize {
-    let prev = event.prev.as_ref().filter(|_| with_prev);
+    let prev = if with_prev { event.prev.as_ref() } else { None };
     type_field(event.kind).len() + field_len(kv_len(&event.kv)) + prev.map_or(0, |prev| field_len(kv_len(prev)))
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
 fn still_listens(next: &Side, started: &Side) -> bool {
     let covers = |new: &Address, old: &Address| {
         let is_wildcard = matches!(new, Address::Tcp(socket) if socket.ip().is_unspecified());
-        new == old || is_wildcard && new.socket_addr().port() == old.socket_addr().port()
+        new == old || (is_wildcard && new.socket_addr().port() == old.socket_addr().port())
     };
     started.listen.iter().any(|old| next.listen.iter().any(|new| covers(new, old)))
 }
@@ -90,7 +90,7 @@ fn still_listens(next: &Side, started: &Side) -> bool {
 impl Test {
     /// Returns why `url`, which `side` advertises, fails this test.
     async fn run(self, side: &Side, url: &Url) -> Option<String> {
-        let certificates = side.certificates.as_ref().filter(|_| url.is_tls());
+        let certificates = if url.is_tls() { side.certificates.as_ref() } else { None };
         match self {
             Self::ClientsConnect | Self::PeersConnect => connect(url).await,
             Self::ClientPortIsOwn | Self::PeerPortIsOwn => describe_foreign_port(side, url),

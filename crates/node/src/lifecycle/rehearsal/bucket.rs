@@ -151,7 +151,7 @@ async fn check_access(bucket: &dyn Bucket, next: &NextStart, running: Option<&Ru
 /// What the database in the data directory last knew about its cluster.
 async fn read_cache(next: &NextStart) -> Option<ClusterCache> {
     let directory = next.data_dir.clone()?;
-    blocking(move || ClusterCache::read(&directory).filter(|_| LocalDb::is_in(&directory))).await.ok()?
+    blocking(move || if LocalDb::is_in(&directory) { ClusterCache::read(&directory) } else { None }).await.ok()?
 }
 
 /// Opens a directory read-only. `None` if a start would create it, which it does not if the node already `has_cluster`.

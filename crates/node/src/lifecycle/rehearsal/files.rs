@@ -67,7 +67,8 @@ pub(super) fn check_writable(path: &Path) -> Result<(), Denied> {
 
 /// Whether the paths are equal, or lead to one directory.
 pub(super) async fn is_same_directory(a: &Path, b: &Path) -> bool {
-    let (a, b) = (a.to_owned(), b.to_owned());
+    let a = a.to_owned();
+    let b = b.to_owned();
     let lead_to_one =
         |a: &Path, b: &Path| a.canonicalize().ok().zip(b.canonicalize().ok()).is_some_and(|(a, b)| a == b);
     a == b || blocking(move || lead_to_one(&a, &b)).await.unwrap_or(false)

@@ -111,8 +111,9 @@ impl ClusterStatus {
     fn awaits_only_move(&self) -> bool {
         let has = |name: &str| self.conditions.iter().any(|condition| condition.name == name);
         // The faults of a bucket that the cluster is about to leave must not hold up the restart that makes it leave.
-        has("bucket_move_pending") && !has("data_key_unusable")
-            || has("bucket_moved") && !BUCKET_FAULTS.into_iter().any(has)
+        let is_about_to_leave = has("bucket_move_pending") && !has("data_key_unusable");
+        let has_only_left = has("bucket_moved") && !BUCKET_FAULTS.into_iter().any(has);
+        is_about_to_leave || has_only_left
     }
 
     /// The connected nodes that report no rehearsal, or only one that began more than `age_max` ago.
