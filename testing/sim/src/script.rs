@@ -200,6 +200,11 @@ impl Cluster {
         self.world.store.lock().registration(&node_id(node)).map(|registration| registration.incarnation)
     }
 
+    /// Whether the bucket's registration of `node` is a tombstone.
+    pub fn has_tombstone(&self, node: usize) -> bool {
+        self.world.store.lock().registration(&node_id(node)).is_some_and(|registration| registration.is_removed())
+    }
+
     /// Sends a request from a new client, and records it in the history.
     pub fn send(&self, node: usize, request: Request) -> Sent {
         let client = self.next_client.fetch_add(1, Ordering::Relaxed);

@@ -52,6 +52,7 @@ fn only_one_dead_member_can_be_removed_during_an_outage_and_its_vote_goes_afterw
 
         cluster.end_faults();
         cluster.until("the removed member has no vote", || voters(&cluster) == 4).await;
+        cluster.until("the bucket records the removal", || cluster.has_tombstone(3)).await;
     });
 }
 
