@@ -187,6 +187,22 @@ pub struct Row {
     pub mutation: Mutation,
 }
 
+impl Row {
+    /// The row as a scan of the local database presents it, with its value.
+    pub fn borrowed(&self) -> RowMeta<RowMutation<'_>> {
+        let what = match self.mutation {
+            Mutation::Put { ref key, ref value, create_revision, version, lease } if self.mutation.is_key_change() => {
+                let value_bytes = value.len() as u32;
+                RowMutation::Put { key, create_revision, version, lease, value_bytes, value: Some(value) }
+            }
+            Mutation::Delete { ref key } => RowMutation::Delete { key },
+            ref other => RowMutation::Other(other),
+        };
+        let Self { position, index, term, time, revision, sub, mutation: _ } = *self;
+        RowMeta { position, index, term, time, revision, sub, what }
+    }
+}
+
 /// A [`Row`] whose mutation has the form that a reader needs, such as borrowed or without its value.
 #[derive(Clone, Copy, Debug)]
 pub struct RowMeta<W> {

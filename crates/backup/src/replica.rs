@@ -3,8 +3,8 @@
 use crate::scan::Batch;
 use crate::timeline::Base;
 use netsy_api::ids::{Position, Revision};
-use netsy_api::log::{Mutation, Row, RowMeta};
-use netsy_mvcc::{ApplyError, LoadEnd, RowMutation, Store, StoreConfig};
+use netsy_api::log::Row;
+use netsy_mvcc::{ApplyError, LoadEnd, Store, StoreConfig};
 
 /// Keys per step of a compaction.
 const COMPACTION_KEYS: usize = 1 << 16;
@@ -22,14 +22,7 @@ impl Replica {
     }
 
     pub(crate) fn load(&mut self, row: &Row) -> Result<(), ApplyError> {
-        let what = match row.mutation {
-            Mutation::Put { ref key, create_revision, version, lease, .. } if row.mutation.is_key_change() => {
-                RowMutation::Put { key, create_revision, version, lease }
-            }
-            ref other => RowMutation::Other(other),
-        };
-        let Row { position, index, term, time, revision, sub, .. } = *row;
-        self.store.load_row(RowMeta { position, index, term, time, revision, sub, what }, None)
+        self.store.load_row(row.borrowed(), None)
     }
 
     pub(crate) fn take(&mut self, batch: Batch) -> Result<(), ApplyError> {

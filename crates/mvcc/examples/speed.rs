@@ -208,8 +208,14 @@ fn rebuild(keys: u64, config: StoreConfig) {
         let position = Position(n + 1);
         let index = netsy_api::ids::LogIndex(n + 1);
         let revision = Revision(n as i64 + 2);
-        let what =
-            RowMutation::Put { key: &key, create_revision: revision, version: 1, lease: netsy_api::ids::LeaseId(0) };
+        let what = RowMutation::Put {
+            key: &key,
+            create_revision: revision,
+            version: 1,
+            lease: netsy_api::ids::LeaseId(0),
+            value_bytes: 0,
+            value: None,
+        };
         let row = RowMeta { position, index, term: Term(1), time: UnixMillis(1), revision, sub: 0, what };
         store.load_row(row, None).expect("a row");
     }

@@ -5,35 +5,12 @@ use crate::key_index::Version;
 use crate::store::{DeadRow, Mark, Store};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
-use netsy_api::log::Mutation;
+use netsy_api::log::{Mutation, RowMutation};
 use netsy_api::writer::Writer;
 use std::sync::Arc;
 
-/// A stored row without its value.
+/// A stored row, borrowed. A key change may also come as [`RowMutation::Other`].
 pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
-
-/// The effect of a row.
-#[derive(Clone, Copy, Debug)]
-pub enum RowMutation<'a> {
-    /// A put of a key.
-    Put {
-        /// The key.
-        key: &'a [u8],
-        /// As in [`Mutation::Put`].
-        create_revision: Revision,
-        /// As in [`Mutation::Put`].
-        version: i64,
-        /// As in [`Mutation::Put`].
-        lease: LeaseId,
-    },
-    /// A deletion of a key.
-    Delete {
-        /// The key.
-        key: &'a [u8],
-    },
-    /// Any other effect, including a system record; key changes are taken, too.
-    Other(&'a Mutation),
-}
 
 /// The end of the loaded log. The rows do not determine it, because compaction may have removed the last ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +48,7 @@ impl Store {
         }
 
         match row.what {
-            RowMutation::Put { key, create_revision, version, lease } => {
+            RowMutation::Put { key, create_revision, version, lease, .. } => {
                 self.load_put(&row, key, (create_revision, version, lease), value)?;
             }
             RowMutation::Delete { key } => self.load_delete(&row, key),

@@ -294,7 +294,7 @@ fn compaction_keeps_only_live_records() {
 fn records_are_outside_the_key_space() {
     let observe = |h: &Harness| {
         let mut hash = HashKv::new(&h.store, Revision(0)).expect("hash");
-        hash.rows(&h.store, h.db.rows.values().map(crate::common::lent));
+        hash.rows(&h.store, h.db.rows.values().map(Row::borrowed));
         (hash.finish(), h.store.head_revision(), h.store.key_count(), h.range(&range("\0", "\0")).expect("range"))
     };
     let mut h = Harness::default();

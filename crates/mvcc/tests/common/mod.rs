@@ -212,17 +212,11 @@ impl Harness {
 }
 
 pub fn load(store: &mut Store, row: &Row, values: bool) -> Result<(), ApplyError> {
-    let mut given = None;
-    let what = match &row.mutation {
-        Mutation::Put { key, value, create_revision, version, lease } if row.mutation.is_key_change() => {
-            given = values.then(|| value.clone());
-            RowMutation::Put { key, create_revision: *create_revision, version: *version, lease: *lease }
-        }
-        Mutation::Delete { key } => RowMutation::Delete { key },
-        other => RowMutation::Other(other),
+    let given = match &row.mutation {
+        Mutation::Put { value, .. } if values && row.mutation.is_key_change() => Some(value.clone()),
+        _ => None,
     };
-    let Row { position, index, term, time, revision, sub, .. } = *row;
-    store.load_row(RowMeta { position, index, term, time, revision, sub, what }, given)
+    store.load_row(row.borrowed(), given)
 }
 
 pub fn put(key: &str, value: &str) -> PutRequest {
@@ -273,25 +267,4 @@ pub fn txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestO
 
 pub fn alarm(alarm: AlarmKind, active: bool) -> WriteRequest {
     WriteRequest::Alarm { member_id: 9, alarm, active }
-}
-
-/// The row as a scan of the local database lends it.
-pub fn lent(row: &netsy_api::log::Row) -> netsy_api::log::RowMeta<netsy_api::log::RowMutation<'_>> {
-    use netsy_api::log::{Mutation, Row, RowMeta, RowMutation};
-    let what = match &row.mutation {
-        &Mutation::Put { ref key, ref value, create_revision, version, lease } if row.mutation.is_key_change() => {
-            RowMutation::Put {
-                key,
-                create_revision,
-                version,
-                lease,
-                value_bytes: value.len() as u32,
-                value: Some(value),
-            }
-        }
-        Mutation::Delete { key } => RowMutation::Delete { key },
-        other => RowMutation::Other(other),
-    };
-    let Row { position, index, term, time, revision, sub, .. } = *row;
-    RowMeta { position, index, term, time, revision, sub, what }
 }

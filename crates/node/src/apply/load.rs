@@ -130,17 +130,10 @@ fn load_rows(
 }
 
 fn load_row(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
-    let what = match row.what {
-        RowMutation::Put { key, create_revision, version, lease, value_bytes, .. } => {
-            store.charge_loaded_row(row.position, key, value_bytes as usize);
-            netsy_mvcc::RowMutation::Put { key, create_revision, version, lease }
-        }
-        RowMutation::Delete { key } => {
-            store.charge_loaded_row(row.position, key, 0);
-            netsy_mvcc::RowMutation::Delete { key }
-        }
-        RowMutation::Other(mutation) => netsy_mvcc::RowMutation::Other(mutation),
-    };
-    let meta = row.with(what);
-    store.load_row(meta, None).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))
+    match row.what {
+        RowMutation::Put { key, value_bytes, .. } => store.charge_loaded_row(row.position, key, value_bytes as usize),
+        RowMutation::Delete { key } => store.charge_loaded_row(row.position, key, 0),
+        RowMutation::Other(_) => {}
+    }
+    store.load_row(row, None).map_err(|e| StartError::Local(format!("local database, row {}: {e}", row.position)))
 }
