@@ -7,7 +7,6 @@ use super::{config_live, rehearsal};
 use crate::command::etcd;
 use crate::config::{self, Effective, SettingSource};
 use crate::logs;
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use netsy_node::Depth;
 
@@ -90,9 +89,7 @@ fn table(effective: &[Effective]) -> String {
 
 /// Runs [`keep_existing`](config::location::keep_existing) outside a Tokio runtime, and logs its warning.
 pub fn keep_existing_location(loaded: &mut config::Loaded) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
-    let warning = runtime.block_on(config::location::keep_existing(loaded));
-    runtime.shutdown_background();
+    let warning = super::runtime::block_on(config::location::keep_existing(loaded))?;
     crate::logs::config_warnings(warning?.as_slice());
     Ok(())
 }

@@ -27,10 +27,7 @@ const CONTACT_RETRY_MAX: Duration = Duration::from_secs(2);
 
 /// Also rehearses the `next` start, if the bucket is for one.
 pub fn run(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
-    let result = runtime.block_on(check(config, next));
-    runtime.shutdown_background();
-    result
+    super::runtime::block_on(check(config, next))?
 }
 
 async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Result<()> {

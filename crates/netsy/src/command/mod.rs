@@ -30,6 +30,7 @@ mod range_pages;
 pub mod recover;
 pub mod rehearsal;
 pub mod run_node;
+mod runtime;
 mod secrets;
 pub mod server;
 mod source;

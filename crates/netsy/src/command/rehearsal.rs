@@ -1,7 +1,7 @@
 //! The rehearsal of a start, as far as `netsy server`, `netsy etcd` and `netsy config check` share it.
 
 use crate::traces;
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use netsy_node::{Depth, NextStart, Obstacle, SettingsReader};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,9 +25,7 @@ pub fn settings_reader(
 
 /// Rehearses the `next` start outside a node, and fails with every obstacle. Must not be called within a runtime.
 pub fn check(next: &NextStart, depth: Depth) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
-    let obstacles = runtime.block_on(netsy_node::rehearse(next, depth));
-    runtime.shutdown_background();
+    let obstacles = super::runtime::block_on(netsy_node::rehearse(next, depth))?;
 
     let describe =
         |obstacle: &Obstacle| format!("a start would fail at the {}: {}", obstacle.step.name(), obstacle.error);
