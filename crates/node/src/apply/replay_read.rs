@@ -2,6 +2,7 @@
 //!
 //! A scan of the log is cheapest while the ranges match many of its rows. Once they match few, the key index finds the rest.
 
+use crate::apply::history::stored_at;
 use crate::apply::store::SharedStore;
 use crate::watch::{CommittedEvents, HistoryBatch, HistoryError, event_bytes};
 use bytes::Bytes;
@@ -105,8 +106,7 @@ impl Request {
         changes: Changes,
         readers: &Readers,
     ) -> Result<Result<HistoryBatch, HistoryError>, Error> {
-        let position = |event: &Event| if let ValueRef::Stored(at) = event.kv.value { Some(at) } else { None };
-        let stored: Vec<Position> = changes.events.iter().filter_map(position).collect();
+        let stored: Vec<Position> = changes.events.iter().filter_map(|event| stored_at(&event.kv)).collect();
         let mut unread = &stored[..];
         let mut values = Vec::new().into_iter();
 
@@ -118,7 +118,7 @@ impl Request {
                 collected.batch.through = event.kv.mod_revision;
             }
 
-            if let Some(at) = position(&event) {
+            if let Some(at) = stored_at(&event.kv) {
                 if values.len() == 0 {
                     values = readers.values(unread, self.bytes_max)?.into_iter();
                     unread = &unread[values.len()..];
