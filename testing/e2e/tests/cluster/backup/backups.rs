@@ -7,6 +7,12 @@ fn bytes_in(directory: &Path) -> u64 {
     files(directory).iter().map(|file| file.metadata().unwrap().len()).sum()
 }
 
+/// Writes until the bucket has neither the chunk that follows an early backup nor any segment.
+async fn write_until_the_log_is_gone(source: &Nodes, client: &Client) {
+    let next_chunk = source.store().join(chunk(3));
+    write_until(source, client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+}
+
 #[tokio::test]
 async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
     let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
@@ -43,9 +49,8 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     backup(&source, &to).unwrap();
-    let next_chunk = source.store().join(chunk(3));
     client.put("key", "second").await;
-    write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+    write_until_the_log_is_gone(&source, &client).await;
     let gap = format!("the changes of revisions {} to ", first + 1);
     let failed = backup(&source, &to).unwrap_err();
     assert!(failed.contains(&gap) && failed.contains("snapshot.retention"), "{failed}");
@@ -77,8 +82,7 @@ async fn a_backup_that_began_before_the_first_write_is_intact_after_a_gap() {
     backup(&source, &to).unwrap();
     let skipped = client.put("key", "first").await;
     client.put("key", "second").await;
-    let next_chunk = source.store().join(chunk(3));
-    write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+    write_until_the_log_is_gone(&source, &client).await;
     assert!(backup(&source, &to).unwrap_err().contains("lacks the changes of revisions 2 to "));
 
     assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
@@ -93,9 +97,8 @@ async fn a_follower_reports_a_gap_and_continues() {
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     backup(&source, &to).unwrap();
-    let next_chunk = source.store().join(chunk(3));
     client.put("key", "second").await;
-    write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+    write_until_the_log_is_gone(&source, &client).await;
 
     let address = netsy_e2e::ports::free_address();
     let follow = ["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(&to)];
