@@ -1,4 +1,4 @@
-//! Opens the bucket anew, with the credentials and wrapping keys that are on disk now, and uses it as a start does.
+//! Opens the bucket again, with the credentials and wrapping keys that are on disk now, and uses it as a start does.
 
 use super::files::{check_writable, is_same_directory};
 use super::{NextStart, Obstacle, Running};
