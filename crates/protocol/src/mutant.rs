@@ -186,6 +186,10 @@ mutants! {
     DefaultPeerUrlWins "R13: a member that restarts without its initial flags advertises the default peer URL";
     IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
     RevokesUntested "R16: a Primary revokes although the bucket takes no writes";
+    GapStopsSuccessor "R29: a Primary that the Elector chose gives up on a gap whose entries it has";
+    ElectorBlocksResumedVoters "R21: an election whose swap is withheld keeps the voters of a resumed cluster from electing";
+    DestinationIsStrange "R31: a member treats the bucket that its cluster has moved to as any other new location";
+    ReplicasKeepRemovedMember "R26: a removed member disregards its tombstone while it is connected with a replica";
     OldBucketTrusted "R19: a node acts on a bucket that lacks the manifest that it knows";
     RefillsUnconfirmed "R28: a Primary refills the bucket without confirming that it still leads";
     ContinuesShortLog "R29: a Primary that the voters elected gives up on an object log that has lost its end";

@@ -85,6 +85,8 @@ pub enum Point {
     Renewal,
     /// The Primary confirms its leadership for a lease that it has renewed.
     RenewalConfirmation,
+    /// The Primary writes a snapshot that repairs the bucket.
+    Repair,
     /// A compaction deletes a batch of released rows.
     RowDeletion,
     /// The log thread truncates the log.

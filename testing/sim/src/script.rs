@@ -25,7 +25,7 @@ const WAIT_MAX: u64 = 30_000;
 /// Above the numbers of the workload's clients.
 const FIRST_CLIENT: u32 = 1 << 16;
 
-/// Runs `script` on an idle cluster of one, or of three or more voters. Then releases all holds, starts the scenario's clients, and
+/// Runs `script` on an idle cluster in which every node votes. Then releases all holds, starts the scenario's clients, and
 /// heals and checks the cluster as in any other run. The scenario's own faults are not injected.
 pub fn run<F: Future<Output = ()> + Send + 'static>(
     scenario: Scenario,
@@ -75,11 +75,16 @@ impl Cluster {
         for node in PRIMARY + 1..world.scenario.nodes {
             self.start(node);
         }
-        self.until("a Primary is elected", || self.primary().is_some()).await;
+        let others_are_majority = world.scenario.nodes > 2;
+        if others_are_majority {
+            self.until("a Primary is elected", || self.primary().is_some()).await;
+        }
         self.start(PRIMARY);
         self.until("the cluster has formed", is_formed).await;
 
-        self.inject(Fault::MoveTo { node: PRIMARY });
+        if self.primary() != Some(PRIMARY) {
+            self.inject(Fault::MoveTo { node: PRIMARY });
+        }
         self.until("leadership has moved", || self.primary() == Some(PRIMARY) && is_formed()).await;
     }
 

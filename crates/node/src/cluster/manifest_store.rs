@@ -313,6 +313,11 @@ impl ManifestStore {
         self.newest.lock().clone()
     }
 
+    /// The number of the move that led to the [newest](Self::newest) manifest's bucket, or 0 (R31).
+    pub(crate) fn moves(&self) -> u64 {
+        self.newest.lock().as_ref().map_or(0, ClusterManifest::moves)
+    }
+
     /// The voters of the [newest](Self::newest) manifest.
     pub(crate) fn voters(&self) -> Vec<VoterId> {
         self.newest().map(|manifest| manifest.voters).unwrap_or_default()

@@ -5,7 +5,9 @@ use super::member_list::MemberList;
 use super::members::Members;
 use super::peers::PeerLinks;
 use super::registrations::{keep, keeps_name};
+use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
+use netsy_runtime::simulation::is_mutant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -60,18 +62,31 @@ fn after_departures(registry: &Registry, peers: &PeerLinks, previous: &MemberLis
 }
 
 /// Acts on what the merge of `listing` has overridden: registrations that the bucket lacks, and this node's tombstone.
-pub(crate) fn check_listing(registry: &Registry, peers: &PeerLinks, listing: &[Registration]) {
+pub(crate) fn check_listing(
+    registry: &Registry,
+    peers: &PeerLinks,
+    primary: Option<&NodeId>,
+    listing: &[Registration],
+) {
     let by_node: BTreeMap<_, _> = listing.iter().map(|listed| (&listed.node_id, listed)).collect();
     let bucket_differs = registry.known_registrations().iter().any(|known| by_node.get(&known.node_id) != Some(&known));
     if bucket_differs {
         registry.store.guard.suspected.notify_one();
     }
 
-    // R26: no peer admits a member that was removed in its absence, so the member never applies its tombstone.
+    // R26: the Primary admits no member that was removed in its absence, so the member never applies its tombstone.
     let me = &registry.me;
     let has_tombstone = listing.iter().any(|listed| listed.node_id == me.node_id && listed.is_removed());
     let votes = || registry.store.newest().is_some_and(|newest| keeps_name(&newest, &me.node_id, me.incarnation));
-    if has_tombstone && !peers.any_connected() && !votes() {
+    if has_tombstone && !may_get_log(peers, primary) && !votes() {
         registry.set_removed();
+    }
+}
+
+/// R26: whether this node may still get the log from its `primary`, or from a peer that becomes that.
+fn may_get_log(peers: &PeerLinks, primary: Option<&NodeId>) -> bool {
+    match primary {
+        Some(primary) if !is_mutant("ReplicasKeepRemovedMember") => peers.connected_for(primary).is_some(),
+        _ => peers.any_connected(),
     }
 }

@@ -99,14 +99,13 @@ impl Driver {
         self.handle(Event::Resume { delegation, promised });
     }
 
-    /// This Primary's destination, once no election or revocation through an earlier bucket can succeed.
+    /// Returns this Primary's destination, once no election or revocation through an earlier bucket can succeed.
     ///
     /// The first call that finds a move complete announces that, so that the nodes in the old bucket can mark it.
-    pub(crate) fn completed_move(&self) -> Option<Destination> {
+    pub(crate) fn announce_completed_move(&self) -> Option<Destination> {
         let destination = self.query(|engine, _| engine.completed_move().cloned())?;
         let registry = &self.context.registry;
-        let moves = registry.store.newest().map_or(0, |manifest| manifest.moves());
-        if destination.number > moves.max(Destination::moves(registry.moves.complete().as_ref())) {
+        if destination.number > registry.store.moves().max(Destination::moves(registry.moves.complete().as_ref())) {
             tracing::info!(event = "bucket_move_complete", to = destination.url, "the cluster has left its bucket");
             registry.moves.make(destination.clone(), true);
             self.spawn("announcing a move", |driver| async move {
@@ -122,7 +121,7 @@ impl Driver {
 
     /// Stops using the bucket as soon as a record names a later one. A read of the bucket then settles the matter.
     pub(super) fn observe_destination(&self) {
-        self.completed_move();
+        self.announce_completed_move();
 
         let store = &self.context.registry.store;
         let destination = self.query(|engine, _| engine.destination().cloned());
@@ -130,8 +129,7 @@ impl Driver {
             return;
         }
 
-        let moves = store.newest().map_or(0, |manifest| manifest.moves());
-        if let Some(later) = destination.filter(|destination| destination.number > moves)
+        if let Some(later) = destination.filter(|destination| destination.number > store.moves())
             && store.guard.is_admitted()
         {
             store.guard.set_mismatch(Some(Mismatch::left_for(&later)), &store.describe());

@@ -5,6 +5,7 @@ use crate::cluster::member_list::MemberList;
 use crate::cluster::members::{Member, Members};
 use crate::cluster::merge::{Merged, Update, check_listing, merge};
 use crate::driver::Driver;
+use crate::object_log::loader::LoadEvents;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_protocol::event::Event;
@@ -41,7 +42,7 @@ impl Driver {
         *newest = Some(began);
 
         self.adopt(&Update::Listing(&listed));
-        check_listing(&self.context.registry, &self.workers.peers, &listed);
+        check_listing(&self.context.registry, &self.workers.peers, self.followed().as_ref(), &listed);
     }
 
     /// Adopts the applied member list, and returns it.

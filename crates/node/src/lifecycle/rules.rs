@@ -122,3 +122,8 @@ pub(crate) fn counts_as_removed(is_reported_as_removed: bool) -> bool {
 pub(super) fn is_across_move(peer_moves: Option<u64>, own_moves: u64) -> bool {
     peer_moves.is_some_and(|moves| moves != own_moves) && !is_mutant("OldRegistrationRefuses")
 }
+
+/// R31: the bucket that a cluster `has_moved_to` is its members' own, even if it lacks their registrations.
+pub(super) fn is_own_destination(has_moved_to: bool) -> bool {
+    has_moved_to && !is_mutant("DestinationIsStrange")
+}

@@ -1,16 +1,18 @@
 //! Continues an object log that has lost chunks, after a gap (R29).
 //!
 //! The lost chunks are not written again, because compaction may have deleted their entries. The Primary seals beyond them,
-//! and its check of the bucket then covers the gap with a snapshot.
+//! and its check of the bucket then covers the gap with a snapshot. Until then, a successor that the Elector chooses has the
+//! missing entries in its own log.
 
 use super::loader::{LoadEvents, Loader, fact};
+use super::rules;
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::log::progress::point_at;
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term, UnixMillis};
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::encryption::lacks_key;
-use netsy_bucket::format::LogPoint;
+use netsy_bucket::format::{ChunkFile, ChunkMeta, LogPoint};
 use netsy_bucket::log::ObjectLog;
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::newest_snapshot;
@@ -18,6 +20,7 @@ use netsy_bucket::snapshot::restore::RestoreError;
 use netsy_localdb::{Readers, Uploaded};
 use netsy_objects::BucketError;
 use netsy_protocol::event::BucketResult;
+use std::collections::HashSet;
 
 /// Chunk numbers that are skipped, for the chunks of an earlier Primary that this node never learned of. A longer gap would
 /// keep a log that someone else continues from ever reaching a seal that arrives late.
@@ -39,6 +42,21 @@ fn is_damage(error: &ReadError) -> bool {
     matches!(error, ReadError::Bad { .. } | ReadError::Missing { .. } | ReadError::Gap { .. })
 }
 
+/// The term of an entry in the local log.
+type TermAt<'a> = &'a (dyn Fn(LogIndex) -> Option<Term> + Sync);
+
+/// Whether the local log lacks the entry at `index`, which is of term `of` if that is known.
+fn lacks(term_at: TermAt<'_>, index: LogIndex, of: Option<Term>) -> bool {
+    index.0 > 0 && term_at(index).is_none_or(|own| of.is_some_and(|of| of != own))
+}
+
+/// Whether `chunk` is from a successor or a rival of the process `session` in `term`, or has an entry that the local log lacks.
+fn is_ahead(chunk: &ChunkFile, (term, session): (Term, Session), term_at: TermAt<'_>) -> bool {
+    let is_later = chunk.meta.term > term;
+    let is_from_rival = chunk.meta.term == term && chunk.meta.session != session;
+    is_later || is_from_rival || lacks(term_at, chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
+}
+
 /// What is left of the object log.
 pub(crate) struct Remains {
     /// The greatest chunk number that an object mentions.
@@ -53,7 +71,7 @@ impl Remains {
         log: &ObjectLog,
         readers: &Readers,
         (term, session): (Term, Session),
-        term_at: &(dyn Fn(LogIndex) -> Option<Term> + Sync),
+        term_at: TermAt<'_>,
     ) -> Result<Self, StartError> {
         let listing = log.list(ChunkSeq(0)).await?;
         let chunk = match listing.chunks.last() {
@@ -62,26 +80,16 @@ impl Remains {
         };
         let snapshot = unless_lost(newest_snapshot(log.bucket(), log.cluster_id()).await)?.map(|found| found.covers());
 
-        let lacks = |index: LogIndex, of: Option<Term>| {
-            index.0 > 0 && term_at(index).is_none_or(|own| of.is_some_and(|of| of != own))
-        };
         let is_reused = match chunk.as_ref().and_then(|chunk| chunk.entries.last()) {
             Some(last) => has_other_time(readers.clone(), last.index, last.time).await?,
             None => false,
         };
-        let chunk = chunk.filter(|chunk| {
-            let is_later = chunk.meta.term > term;
-            let is_from_rival = chunk.meta.term == term && chunk.meta.session != session;
-            is_later
-                || is_from_rival
-                || is_reused
-                || lacks(chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
-        });
+        let chunk = chunk.filter(|chunk| is_reused || is_ahead(chunk, (term, session), term_at));
 
         let describe = |what, index, term| format!("{what} ends at entry {index}, and was written in term {term}");
         let ahead = match (chunk, snapshot) {
             (Some(chunk), _) => Some(describe("the newest chunk", chunk.meta.last_index, chunk.meta.term)),
-            (None, Some(at)) if at.term > term || lacks(at.last_index, Some(at.last_term)) => {
+            (None, Some(at)) if at.term > term || lacks(term_at, at.last_index, Some(at.last_term)) => {
                 Some(describe("the newest snapshot", at.last_index, at.term))
             }
             (None, _) => None,
@@ -105,7 +113,46 @@ fn unless_lost<T>(read: Result<Option<T>, ReadError>) -> Result<Option<T>, ReadE
     }
 }
 
+/// R29: the seal after the object log's last gap, if a node may adopt the log from there. It must have the entry that the seal
+/// follows, so that both logs are equal up to there (R7), and no earlier chunk may be ahead of the seal.
+pub(super) async fn crossable_seal(log: &ObjectLog, term_at: TermAt<'_>) -> Result<Option<ChunkMeta>, StartError> {
+    let listing = log.list(ChunkSeq(0)).await?;
+    let before_gap = listing.chunks.partition_point(|chunk| listing.plan(chunk.seq, &HashSet::new()).is_err());
+    let Some(first) = listing.chunks.get(before_gap) else { return Ok(None) };
+    let Some(ChunkFile { meta: seal, entries, .. }) = log.read_chunk(first.seq).await? else { return Ok(None) };
+    if !entries.is_empty() || !rules::may_cross_gap(term_at(seal.last_index), seal.term) {
+        return Ok(None);
+    }
+
+    // The seal may have arrived late, after a successor had continued the log below it. That successor's own seal is never
+    // deleted, and is void unless it preceded this one (R4). So a listing that begins now shows it.
+    let listing = log.list_chunks(ChunkSeq(0)).await?;
+    for earlier in listing.chunks.iter().rev().filter(|chunk| chunk.seq < seal.seq) {
+        let chunk = log.read_chunk(earlier.seq).await?;
+        if chunk.is_some_and(|chunk| is_ahead(&chunk, (seal.term, seal.session), term_at)) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(seal))
+}
+
 impl Loader {
+    /// Makes the next load start after the object log's last gap, if this node may cross that. Returns whether it may.
+    pub(super) async fn cross_gap(&self, driver: &dyn LoadEvents) -> Result<bool, StartError> {
+        let Some(seal) = crossable_seal(&self.object_log, &|index| driver.term_at(index)).await? else {
+            return Ok(false);
+        };
+
+        let end = Uploaded { seq: seal.seq, term: seal.term, index: seal.last_index };
+        let readers = self.local.readers.clone();
+        let point = self.log_thread.with(move |db| point_at(db, &readers, end)).await??;
+        let Some(point) = point.filter(|point| point.next_position == seal.first_position) else { return Ok(false) };
+
+        self.local.observe_uploaded(point);
+        self.registry.store.guard.damaged.notify_one();
+        Ok(true)
+    }
+
     /// Reports an end of the object log that lies beyond all its chunks and covers the applied entries. The engine seals there.
     pub(super) async fn continue_after_gap(
         &self,

@@ -262,7 +262,16 @@ impl Loader {
                 return self.load_from_primary(&primary, driver, call).await;
             }
 
-            // The Elector chose this node. It stays, because the voters may still elect.
+            // The Elector chose this node.
+            if driver.is_elected() {
+                match self.cross_gap(driver).await {
+                    Ok(true) => loaded = self.load_whole(driver, call, &mut waiting).await,
+                    Ok(false) => {}
+                    Err(error) => loaded = Err(error),
+                }
+            }
+
+            // After a failure the node stays, because the voters may still elect.
             loaded = loaded.map_err(|error| match error {
                 StartError::Diverged(why) => StartError::Config(why),
                 other => other,

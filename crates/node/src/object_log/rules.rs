@@ -1,5 +1,6 @@
 //! What must hold before a Primary-elect seals the object log (R12, R14, R29).
 
+use netsy_api::ids::Term;
 use netsy_runtime::simulation::is_mutant;
 
 /// R14: a Primary-elect, unlike a replica, may use the object log only if it extends to the recorded reach.
@@ -16,4 +17,10 @@ pub(super) fn seal_awaits_truncation() -> bool {
 /// R29: a Primary that the voters elected does not need the chunks that the bucket has lost.
 pub(super) fn continues_after_gap() -> bool {
     !is_mutant("ContinuesShortLog")
+}
+
+/// R29: only the seal after a gap follows an entry of its own term. A Primary-elect has that entry if the term of its `own`
+/// entry there is the `seal`'s.
+pub(super) fn may_cross_gap(own: Option<Term>, seal: Term) -> bool {
+    own == Some(seal) && !is_mutant("GapStopsSuccessor")
 }

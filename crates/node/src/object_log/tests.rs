@@ -1,6 +1,6 @@
 use super::restore_sink::{BUILT_FROM_BYTES, EngineSink};
 use crate::object_log::chunk::ChunkWriter;
-use crate::object_log::gap::Remains;
+use crate::object_log::gap::{Remains, crossable_seal};
 use crate::object_log::loader::LoadEvents;
 use crate::test_nodes::{alone, buckets, member};
 use netsy_api::etcdserverpb::PutRequest;
@@ -94,6 +94,34 @@ async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
     let sealed = node.0.driver.loader().create_seal(&*node.0.driver, CallId(0), tail.seq.next(), term.next()).await;
     assert!(matches!(sealed, BucketResult::SealTaken(_)), "{sealed:?}");
     assert_eq!(node.0.local.uploaded(), tail, "only the LIST after the seal decides");
+    node.finish().await;
+}
+
+/// R29: the seal after a gap may arrive after a successor has continued the log.
+#[tokio::test]
+async fn a_gap_is_crossed_only_with_the_entry_before_its_seal_and_without_a_successor() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |_| ()).await;
+    node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() })).await.expect("a put");
+    node.0.driver.wait_uploaded(node.0.state.applied_index()).await.expect("uploaded");
+    let tail = node.0.local.uploaded();
+    let term = node.term();
+    let log = &node.0.object_log;
+    let seal = async |term, skipped| {
+        let tail = LogPoint { seq: ChunkSeq(tail.seq.0 + skipped), ..tail };
+        let seal = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
+        assert!(matches!(log.create(&seal).await, Ok(Created::Landed)));
+        seal.meta
+    };
+    let crossed = async |own: Option<Term>| crossable_seal(log, &|_| own).await.expect("read");
+
+    let after_gap = seal(term, 64).await;
+    assert_eq!(crossed(Some(term)).await, Some(after_gap));
+    assert_eq!(crossed(Some(term.next())).await, None);
+    assert_eq!(crossed(None).await, None);
+
+    seal(term.next(), 9).await;
+    assert_eq!(crossed(Some(term)).await, None);
     node.finish().await;
 }
 

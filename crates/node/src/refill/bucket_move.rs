@@ -54,9 +54,13 @@ impl Node {
     /// that claim by its own settings.
     pub async fn announce_move(&self, destination: Destination) -> Result<(), ChangeError> {
         self.check_move()?;
+        self.announce_claim(destination).await;
+        Ok(())
+    }
+
+    async fn announce_claim(&self, destination: Destination) {
         self.0.registry.moves.make(destination, false);
         self.0.registry.moves.broadcast(&self.0.peers).await;
-        Ok(())
     }
 
     /// Asks the Primary to move the cluster to the claim that this node has found in its own bucket.
@@ -64,8 +68,7 @@ impl Node {
         let node = &self.0;
         // The members may have forgotten the announcement, which makes them keep their votes.
         if node.registry.pending_move().is_none() {
-            node.registry.moves.make(destination.clone(), false);
-            node.registry.moves.broadcast(&node.peers).await;
+            self.announce_claim(destination.clone()).await;
         }
 
         let declined = |why: &str| ChangeError::Declined(why.to_owned());

@@ -35,7 +35,7 @@ pub(super) fn destination_to_fill(node: &Components, claimed: &Fetched<ClusterMa
     if is_mutant("AnyClaimFilled") {
         return Some(Destination { number: 1, claim, url: String::new() });
     }
-    node.driver.completed_move().filter(|destination| destination.claim == claim)
+    node.driver.announce_completed_move().filter(|destination| destination.claim == claim)
 }
 
 /// After a complete move, records the destination in the old `bucket`, whose manifest was `fetched`. The mark is for

@@ -2,6 +2,7 @@
 
 use crate::error::TaskError;
 use crate::upkeep::check::BucketChecker;
+use netsy_runtime::simulation::{self, Point};
 
 impl BucketChecker {
     pub(crate) async fn repair_or_log(&self) {
@@ -15,6 +16,7 @@ impl BucketChecker {
         // restored if the log's newest chunk exists.
         self.proposer.no_op().await.map_err(TaskError::in_step("appending to the log"))?;
         self.driver.wait_uploaded(self.state.applied_index()).await?;
+        simulation::hold_at(Point::Repair).await;
         self.snapshotter.write_for_repair().await
     }
 }

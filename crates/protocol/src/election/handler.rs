@@ -307,6 +307,8 @@ impl Engine {
 
     /// Handles the read of the manifest that shows whether the swap of election `id` took effect.
     pub(crate) fn on_election_read(&mut self, id: u64, read: ManifestRead) {
+        let is_delegated = self.delegation().is_some();
+        let mutant = self.config.mutant;
         let Some(election) = self.failover.election_with_id(id) else {
             // The election has ended meanwhile, but the manifest may still be news.
             if let ManifestRead::Found(stored) = read {
@@ -321,8 +323,13 @@ impl Engine {
                 let nonce = stored.manifest.nonce;
                 let swap_took_effect = election.proposed.as_ref().is_some_and(|proposed| proposed.nonce == nonce);
                 let is_unchanged = nonce == election.manifest.nonce;
+                let has_no_voters = election.proposed.as_ref().is_some_and(|proposed| proposed.voters.is_empty());
+                let is_withheld = is_unchanged && has_no_voters && !election.outcome_was_unknown;
                 if swap_took_effect {
                     self.elected();
+                } else if is_withheld && rules::yields_to_resumed_voters(is_delegated, mutant) {
+                    let why = "the voters have resumed the cluster";
+                    self.failover.end_election(ElectionEnd::Overtaken, why, &mut self.outbox);
                 } else if is_unchanged {
                     election.swap(&mut self.outbox);
                 } else {

@@ -24,6 +24,12 @@ pub(crate) fn nonce_of(new: &Manifest, fresh: Nonce, mutant: Option<Mutant>) -> 
     fresh
 }
 
+/// R21: the driver withholds an Elector's swap for as long as the voters of a resumed cluster may elect. Those would wait for
+/// the Elector's election, so it ends once the Elector holds their delegation.
+pub(super) fn yields_to_resumed_voters(is_delegated: bool, mutant: Option<Mutant>) -> bool {
+    is_delegated && !is_mutant!(mutant, ElectorBlocksResumedVoters)
+}
+
 /// R2: a node accepts and acknowledges nothing of a term below its promise.
 pub(crate) fn may_accept(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
     term >= promised || is_mutant!(mutant, AcceptBelowPromise)

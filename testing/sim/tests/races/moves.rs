@@ -1,8 +1,9 @@
 //! A move to another bucket, step by step (R31).
 
-use super::{catches, passes, scenario};
+use super::{FOR_GOOD, catches, passes, scenario};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::mutant::Mutant;
+use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::{DiskFate, Fault, Loss, Scenario};
 use netsy_sim::script::{Cluster, PRIMARY};
 
@@ -100,5 +101,105 @@ fn a_primary_fills_no_claim_that_another_move_has_made_void() {
 
         cluster.set_bucket_dead(bucket, false);
         finish(&cluster, bucket).await;
+    });
+}
+
+#[test]
+fn a_successor_takes_over_in_a_new_bucket_that_has_no_snapshot_yet() {
+    let two_members = Scenario { nodes: 2, started: 2, ..members() };
+    catches(Mutant::GapStopsSuccessor, "n0 serves", &two_members, |cluster| async move {
+        cluster.call(super::put("key")).await;
+        cluster.uploaded().await;
+        let bucket = cluster.claim_bucket().await;
+        cluster.hold(1, Point::Repair);
+        cluster.restart_with_bucket(1, bucket).await;
+        cluster.until("the new bucket is filled", || cluster.bucket() == bucket).await;
+
+        // Node 0 never hears of the seal. Without it, node 1 revokes.
+        let revocations = cluster.count("delegation_ended");
+        cluster.inject(super::crash(PRIMARY));
+        cluster.until("n1 has revoked", || cluster.count("delegation_ended") > revocations).await;
+        let sent = cluster.send(1, super::put("through the bucket"));
+        cluster.succeeded(sent).await;
+        cluster.inject(super::crash(1));
+
+        cluster.restart_with_bucket(PRIMARY, bucket).await;
+        cluster.start(PRIMARY);
+        cluster.until("n0 serves", || cluster.primary() == Some(PRIMARY)).await;
+    });
+}
+
+#[test]
+fn an_isolated_voter_starts_in_the_filled_bucket() {
+    let scenario = Scenario { reboots: true, ..members() };
+    catches(Mutant::DestinationIsStrange, "n2 cannot start", &scenario, |cluster| async move {
+        cluster.call(super::put("key")).await;
+        let bucket = cluster.claim_bucket().await;
+        for node in [1, PRIMARY] {
+            cluster.restart_with_bucket(node, bucket).await;
+            cluster.run_for(5_000).await;
+        }
+        cluster.until("the new bucket is filled", || cluster.bucket() == bucket).await;
+
+        // After the loss of power, the node cannot tell that it has run on this machine.
+        cluster.inject(Fault::PowerLoss { node: 2, down: FOR_GOOD });
+        cluster.restart_with_bucket(2, bucket).await;
+        cluster.inject(Fault::Isolate { node: 2, length: FOR_GOOD });
+        cluster.start(2);
+        cluster.until("n2 runs", || cluster.is_running(2)).await;
+    });
+}
+
+#[test]
+fn a_node_without_a_vote_or_a_registration_starts_in_the_filled_bucket() {
+    let scenario = Scenario { listed: false, keep_vote_on_stop: false, ..members() };
+    catches(Mutant::DestinationIsStrange, "not registered in the bucket", &scenario, |cluster| async move {
+        cluster.call(super::put("key")).await;
+        cluster.inject(Fault::Stop { node: 2, down: FOR_GOOD });
+        cluster.until("n2 has stopped", || !cluster.is_running(2)).await;
+        cluster.run_for(3_000).await;
+
+        let bucket = cluster.claim_bucket().await;
+        for node in [1, PRIMARY] {
+            cluster.restart_with_bucket(node, bucket).await;
+            cluster.run_for(5_000).await;
+        }
+        cluster.until("the new bucket is filled", || cluster.bucket() == bucket).await;
+
+        for node in [1, PRIMARY] {
+            cluster.inject(Fault::CutStore { node, length: FOR_GOOD });
+        }
+        cluster.lose_registration(2);
+        cluster.restart_with_bucket(2, bucket).await;
+        cluster.start(2);
+        cluster.until("n2 has registered", || cluster.registered_boot(2).is_some()).await;
+    });
+}
+
+#[test]
+fn voters_that_resumed_from_their_disks_elect_although_an_elector_began_first() {
+    let scenario = Scenario { keep_vote_on_stop: false, listed: false, ..members() };
+    catches(Mutant::ElectorBlocksResumedVoters, "a Primary is elected", &scenario, |cluster| async move {
+        cluster.call(super::put("key")).await;
+        for node in [2, 1, PRIMARY] {
+            cluster.run_for(3_000).await;
+            cluster.inject(Fault::Stop { node, down: FOR_GOOD });
+            cluster.until("the node has stopped", || !cluster.is_running(node)).await;
+        }
+
+        cluster.inject(Fault::KeepVotes { is_stated: true });
+        cluster.inject(Fault::StoreDown { length: FOR_GOOD });
+        (0..3).for_each(|node| cluster.start(node));
+        cluster.until("the voters have resumed", || cluster.primary().is_some()).await;
+        cluster.run_for(2_000).await;
+        (0..3).for_each(|node| cluster.inject(super::crash(node)));
+
+        // Alone, the last Primary acts as the Elector, but may not swap the manifest.
+        let elections = cluster.count("election_begun");
+        cluster.end_faults();
+        cluster.start(PRIMARY);
+        cluster.until("the Elector has begun", || cluster.count("election_begun") > elections).await;
+        cluster.start(1);
+        cluster.until("a Primary is elected", || cluster.primary().is_some()).await;
     });
 }

@@ -57,6 +57,29 @@ fn only_one_dead_member_can_be_removed_during_an_outage_and_its_vote_goes_afterw
 }
 
 #[test]
+fn a_member_that_restarts_just_before_its_tombstone_is_written_stops() {
+    catches(Mutant::ReplicasKeepRemovedMember, "n3 has stopped", &members(5), |cluster| async move {
+        cluster.call(super::put("key")).await;
+        cluster.run_for(1_000).await;
+        destroy(&cluster, 3);
+        cluster.inject(Fault::CutStore { node: PRIMARY, length: FOR_GOOD });
+        cluster.inject(Fault::Cut { from: 3, to: PRIMARY, length: FOR_GOOD });
+        cluster.inject(Fault::Cut { from: PRIMARY, to: 3, length: FOR_GOOD });
+        cluster.start(3);
+        cluster.until("n3 runs", || cluster.is_running(3)).await;
+        cluster.run_for(500).await;
+
+        cluster.end_faults();
+        cluster.inject(Fault::Cut { from: 3, to: PRIMARY, length: FOR_GOOD });
+        cluster.inject(Fault::Cut { from: PRIMARY, to: 3, length: FOR_GOOD });
+        cluster.check(cluster.remove_member(3).await, "the removal failed");
+        cluster.until("the bucket records the removal", || cluster.has_tombstone(3)).await;
+        cluster.end_faults();
+        cluster.until("n3 has stopped", || !cluster.is_running(3)).await;
+    });
+}
+
+#[test]
 fn an_empty_disk_does_not_start_as_a_member_whose_removal_the_bucket_has_missed() {
     catches(Mutant::StartsAsRemovedMember, "registered as the removed member", &members(3), |cluster| async move {
         cluster.call(super::put("key")).await;

@@ -108,11 +108,11 @@ impl Applicant<'_> {
 
         // The registration that this node has seen last may spare a read of the bucket.
         if let Some(known) = &self.known {
-            if names_peer_process(known) {
-                return Ok(Admitted::ByRegistration);
-            }
             if known.is_removed() {
                 return Err(NotAdmitted::Removed(name.clone()));
+            }
+            if names_peer_process(known) {
+                return Ok(Admitted::ByRegistration);
             }
         }
 
@@ -171,7 +171,7 @@ impl Applicant<'_> {
     /// been replaced.
     async fn admit_unregistered(&self, stored: &Registration) -> Result<Admitted, NotAdmitted> {
         let registry = &self.node.registry;
-        let moves = registry.store.newest().map_or(0, |manifest| manifest.moves());
+        let moves = registry.store.moves();
         let could_not_register = |peer: &Description| peer.unregistered || rules::is_across_move(peer.moves, moves);
         let Some(peer) = self.describe(stored).await.filter(could_not_register) else {
             let (peer, me) = self.names();

@@ -46,6 +46,8 @@ pub(super) struct Attempt {
     is_rebuilt: bool,
     /// The discarded database was a backup with this cluster's data, so the machine is no stranger to the cluster.
     had_data: bool,
+    /// The cluster has moved to this bucket since the cache was written (R31).
+    has_moved_here: bool,
     /// When a node that can do without the bucket gives up on it.
     deadline: Option<Instant>,
     log_end: LogIndex,
@@ -80,6 +82,7 @@ impl Attempt {
             damage: None,
             is_rebuilt: false,
             had_data: false,
+            has_moved_here: false,
             deadline: None,
             log_end: LogIndex(0),
         };
@@ -180,7 +183,7 @@ impl Attempt {
     }
 
     /// Whether the cache shows a cluster that can elect without the bucket, and that this node has used this very
-    /// bucket. A failed request is then no sign of wrong settings.
+    /// bucket or the cluster has moved here. A failed request is then no sign of wrong settings.
     fn can_do_without_bucket(&self) -> bool {
         let Some(cache) = self.own_cache() else { return false };
         let elects_without_bucket = match Authority::of(Some(&cache.manifest), false) {
@@ -188,7 +191,9 @@ impl Attempt {
             Authority::Stopped => rules::may_resume_from_disks(&self.settings, &cache.manifest),
             Authority::Bucket | Authority::Suspended => false,
         };
-        elects_without_bucket && cache.is_from(&*self.buckets.control)
+        let is_clusters_bucket =
+            rules::is_own_destination(self.has_moved_here) || cache.is_from(&*self.buckets.control);
+        elects_without_bucket && is_clusters_bucket
     }
 
     /// What the local database can do without the bucket: vote, only follow a Primary, or nothing (`Dependent`).
@@ -296,6 +301,7 @@ impl Attempt {
         let mut assessment = Assessment::new(Disk::Dependent);
         let view = match view {
             Ok(view) => {
+                self.has_moved_here = self.inquiry(access).has_moved_here(&view);
                 if let Err(failure) = self.examine(access, &view, &mut assessment).await {
                     assessment.record(failure, store)?;
                 }

@@ -170,6 +170,12 @@ impl Inquiry<'_> {
         self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket))
     }
 
+    /// R31: whether the cluster has moved to this bucket since this node last read a manifest.
+    pub(super) fn has_moved_here(&self, view: &BucketView) -> bool {
+        let manifests = view.manifest.as_ref().zip(self.cache);
+        manifests.is_some_and(|(stored, cache)| stored.moves() > cache.manifest.moves())
+    }
+
     /// Whether an operator has recovered the cluster from quorum loss since this node last ran, and left its database
     /// no vote.
     fn was_declared_lost(&self, view: &BucketView) -> bool {
@@ -260,7 +266,11 @@ impl Inquiry<'_> {
         // The manifest shows the stop, because the registrations that `rules::is_cluster_stopped` needs may be lost.
         let has_no_voters = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
         let is_member_of_stopped_cluster = has_no_voters && self.last_registered_in_this_bucket();
-        let is_member = registration.is_some() || is_member_of_stopped_cluster;
+        // The destination of a move has only the registrations that the Primary knew of. Those include every member that an
+        // operator has added, so a member of etcd mode that is missing there was removed.
+        let joins_by_itself = self.settings.member.is_none();
+        let is_member_of_moved_cluster = joins_by_itself && rules::is_own_destination(self.has_moved_here(view));
+        let is_member = registration.is_some() || is_member_of_stopped_cluster || is_member_of_moved_cluster;
 
         // `check_same_cluster` has refused cluster identities that differ.
         let is_same_cluster = self.binding.uid.is_some() && view.uid.is_some();
@@ -315,8 +325,7 @@ impl Inquiry<'_> {
         let Some(cache) = self.cache else { return Ok(()) };
 
         // R31: the destination of a move begins without chunks.
-        let has_moved_here = view.manifest.as_ref().is_some_and(|stored| stored.moves() > cache.manifest.moves());
-        if has_moved_here {
+        if self.has_moved_here(view) {
             return Ok(());
         }
 
