@@ -14,12 +14,9 @@
 use crate::error::Error;
 use crate::pins::Pin;
 use crate::store::Store;
-use bytes::BufMut;
 use crc_fast::{CrcAlgorithm, Digest};
-use netsy_api::ids::Revision;
+use netsy_api::ids::{Position, Revision};
 use netsy_api::log::{RowMeta, RowMutation};
-
-const BUFFER_BYTES: usize = 16 << 10;
 
 /// A hash in progress. Feed it all rows of the local database up to [`revision`](Self::revision), in order.
 pub struct HashKv {
@@ -50,39 +47,38 @@ impl HashKv {
         self.compact
     }
 
-    /// Adds rows with their values in ascending order, skipping those that are not included. The caller holds the read lock.
-    pub fn rows<'a>(&mut self, store: &Store, rows: impl IntoIterator<Item = RowMeta<RowMutation<'a>>>) {
-        // Each update of the checksum has a fixed cost, so the rows are collected first.
-        let mut bytes = Vec::with_capacity(2 * BUFFER_BYTES);
-        for row in rows {
-            match row.what {
-                RowMutation::Put { key, value, create_revision, version, lease, .. }
-                    if self.counts(store, &row, key) =>
-                {
-                    let value = value.unwrap_or_default();
-                    put_head(&mut bytes, &row, 0, key);
-                    for number in [create_revision.0, version, lease.0, value.len() as i64] {
-                        bytes.put_i64(number);
-                    }
-                    bytes.put_slice(value);
-                }
-                RowMutation::Delete { key } if self.counts(store, &row, key) => put_head(&mut bytes, &row, 1, key),
-                _ => {}
+    /// Appends to `encoded` what `row` adds to the hash. Only a row up to the compaction revision needs
+    /// [`Store::is_live_at`].
+    pub fn encode(
+        &self,
+        row: &RowMeta<RowMutation<'_>>,
+        is_live_at: impl Fn(&[u8], Position, Revision) -> bool,
+        encoded: &mut Vec<u8>,
+    ) {
+        let counts = |key: &[u8]| {
+            if row.revision > self.compact {
+                return row.revision <= self.revision;
             }
+            is_live_at(key, row.position, self.compact)
+        };
 
-            if bytes.len() >= BUFFER_BYTES {
-                self.digest.update(&bytes);
-                bytes.clear();
+        match row.what {
+            RowMutation::Put { key, value, create_revision, version, lease, .. } if counts(key) => {
+                let value = value.unwrap_or_default();
+                put_head(encoded, row, 0, key);
+                for number in [create_revision.0, version, lease.0, value.len() as i64] {
+                    encoded.extend_from_slice(&number.to_be_bytes());
+                }
+                encoded.extend_from_slice(value);
             }
+            RowMutation::Delete { key } if counts(key) => put_head(encoded, row, 1, key),
+            _ => {}
         }
-        self.digest.update(&bytes);
     }
 
-    fn counts<W>(&self, store: &Store, row: &RowMeta<W>, key: &[u8]) -> bool {
-        if row.revision > self.compact {
-            return row.revision <= self.revision;
-        }
-        store.is_live_at(key, row.position, self.compact)
+    /// Adds the next [encoded](Self::encode) rows. Each call has a fixed cost, so it should get many.
+    pub fn update(&mut self, encoded: &[u8]) {
+        self.digest.update(encoded);
     }
 
     /// The hash.
@@ -92,9 +88,9 @@ impl HashKv {
 }
 
 fn put_head<W>(bytes: &mut Vec<u8>, row: &RowMeta<W>, kind: u8, key: &[u8]) {
-    bytes.put_i64(row.revision.0);
-    bytes.put_u32(row.sub);
-    bytes.put_u8(kind);
-    bytes.put_u64(key.len() as u64);
-    bytes.put_slice(key);
+    bytes.extend_from_slice(&row.revision.0.to_be_bytes());
+    bytes.extend_from_slice(&row.sub.to_be_bytes());
+    bytes.push(kind);
+    bytes.extend_from_slice(&(key.len() as u64).to_be_bytes());
+    bytes.extend_from_slice(key);
 }

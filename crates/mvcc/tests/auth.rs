@@ -5,11 +5,11 @@ use crate::common;
 use common::{Harness, load, put, range};
 use netsy_api::authpb::Permission;
 use netsy_api::authpb::permission::Type;
-use netsy_api::ids::{Revision, UnixMillis};
+use netsy_api::ids::UnixMillis;
 use netsy_api::log::{Entry, Record, Row};
 use netsy_fuzz::Verdict;
 use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller};
-use netsy_mvcc::{Evaluated, HashKv, Store, StoreConfig, WriteRequest};
+use netsy_mvcc::{Evaluated, Store, StoreConfig, WriteRequest};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -293,9 +293,7 @@ fn compaction_keeps_only_live_records() {
 #[test]
 fn records_are_outside_the_key_space() {
     let observe = |h: &Harness| {
-        let mut hash = HashKv::new(&h.store, Revision(0)).expect("hash");
-        hash.rows(&h.store, h.db.rows.values().map(Row::borrowed));
-        (hash.finish(), h.store.head_revision(), h.store.key_count(), h.range(&range("\0", "\0")).expect("range"))
+        (h.hash(&h.store), h.store.head_revision(), h.store.key_count(), h.range(&range("\0", "\0")).expect("range"))
     };
     let mut h = Harness::default();
     h.put("auth", "v");

@@ -8,7 +8,6 @@ use netsy_api::etcdserverpb::compare::TargetUnion;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, UnixMillis};
-use netsy_api::log::Row;
 use netsy_mvcc::*;
 use proptest::prelude::*;
 
@@ -336,12 +335,7 @@ impl World {
     }
 
     fn hash(&mut self) {
-        let rows: Vec<_> = self.h.db.rows.values().cloned().collect();
-        let mut ours = HashKv::new(&self.h.store, Revision(0)).unwrap();
-        ours.rows(&self.h.store, rows.iter().map(Row::borrowed));
-        let mut theirs = HashKv::new(&self.replica, Revision(0)).unwrap();
-        theirs.rows(&self.replica, rows.iter().map(Row::borrowed));
-        assert_eq!(ours.finish(), theirs.finish());
+        assert_eq!(self.h.hash(&self.h.store), self.h.hash(&self.replica));
     }
 
     /// Stores and publishes everything, then rebuilds the store from its rows.

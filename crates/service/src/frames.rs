@@ -1,6 +1,8 @@
 //! Encoded responses of a stream, in pieces that other streams may share.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use crate::body::{Body, PREFIX_BYTES};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use netsy_node::Reservation;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -45,6 +47,32 @@ impl Frames {
             following = Self { front, pieces: Some((pieces, next + 1)) };
         }
         std::mem::replace(self, following).front
+    }
+
+    /// Removes and returns the messages, of which none may be partly taken. It copies nothing.
+    pub fn take_messages(&mut self) -> Vec<Body> {
+        let mut messages = Vec::new();
+        // A message's prefix is never split between pieces.
+        while let Some(mut length_field) = self.front.get(1..PREFIX_BYTES) {
+            let length = PREFIX_BYTES + length_field.get_u32() as usize;
+            messages.push(self.take_message(length));
+        }
+        messages
+    }
+
+    fn take_message(&mut self, length: usize) -> Body {
+        if length <= self.front.len() {
+            return Body::Whole(self.take(length));
+        }
+
+        let mut pieces = Vec::new();
+        let mut left = length;
+        while left > 0 && !self.is_empty() {
+            let piece = self.take(left);
+            left -= piece.len();
+            pieces.push(piece);
+        }
+        Body::long(pieces.into_iter(), length, Reservation::default())
     }
 
     /// Removes and returns everything, which copies it if it is in several pieces.
@@ -106,6 +134,27 @@ impl FramesWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::body::put_prefix;
+
+    #[test]
+    fn messages_are_taken_apart_without_a_copy() {
+        let source = Bytes::from(vec![7; SHARED_BYTES_MIN]);
+        let mut writer = FramesWriter::default();
+        for length in [3, SHARED_BYTES_MIN, 0] {
+            put_prefix(&mut writer.buffer, length);
+            writer.share(&source, 0..length);
+        }
+
+        let mut frames = writer.finish();
+        let Ok([Body::Whole(short), Body::Pieces(long), Body::Whole(empty)]) =
+            <[Body; 3]>::try_from(frames.take_messages())
+        else {
+            panic!("expected a short, a long and an empty message");
+        };
+        assert_eq!((&short[..], &empty[..]), (&[0, 0, 0, 0, 3, 7, 7, 7][..], &[0; PREFIX_BYTES][..]));
+        assert_eq!(long.pieces.last().map(|piece| piece.as_ptr()), Some(source.as_ptr()));
+        assert!(frames.is_empty());
+    }
 
     #[test]
     fn a_long_span_is_sent_in_order_and_without_a_copy() {

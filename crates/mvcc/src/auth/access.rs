@@ -1,6 +1,6 @@
 //! Permission checks. All of them pass while authentication is disabled.
 
-use super::role::{End, Spans};
+use super::role::{Access, End, Spans};
 use super::{AuthError, AuthState, ROOT, Role};
 use crate::request::WriteRequest;
 use crate::store::Store;
@@ -38,37 +38,21 @@ impl Caller {
 /// The roles of a caller that does not have the root role.
 struct Limited<'a> {
     names: &'a [String],
-    /// Those that exist.
-    roles: Arc<[Arc<Role>]>,
+    access: Arc<Access>,
+}
+
+fn require(spans: &Spans, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+    let end = if range_end == [0] { End::Open } else { End::Before(range_end) };
+    if spans.covers(key, end) { Ok(()) } else { Err(AuthError::PermissionDenied) }
 }
 
 impl Limited<'_> {
-    fn roles(&self) -> impl Iterator<Item = &Role> {
-        self.roles.iter().map(Arc::as_ref)
-    }
-
-    /// Whether the union of the roles' spans contains `start` and all keys from there to `end`.
-    fn covers(&self, spans: fn(&Role) -> &Spans, start: &[u8], end: End<&[u8]>) -> bool {
-        let mut next = start;
-        loop {
-            match self.roles().filter_map(|role| spans(role).end_around(next)).max() {
-                Some(End::Before(reached)) if End::Before(reached) < end => next = reached,
-                found => return found.is_some(),
-            }
-        }
-    }
-
-    fn require(&self, spans: fn(&Role) -> &Spans, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        let end = if range_end == [0] { End::Open } else { End::Before(range_end) };
-        if self.covers(spans, key, end) { Ok(()) } else { Err(AuthError::PermissionDenied) }
-    }
-
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
-        self.require(Role::readable, key, range_end)
+        require(&self.access.readable, key, range_end)
     }
 
     fn write(&self, key: &[u8], range_end: &[u8], returns_previous: bool) -> Result<(), AuthError> {
-        self.require(Role::writable, key, range_end)?;
+        require(&self.access.writable, key, range_end)?;
         if returns_previous { self.read(key, range_end) } else { Ok(()) }
     }
 
@@ -103,7 +87,7 @@ impl AuthState {
             Caller::Anonymous => return Err(AuthError::UserEmpty),
             Caller::Certified(name) => match self.user(name) {
                 Ok(user) => (name, user),
-                Err(_) => return Ok(Some(Limited { names: &[], roles: Arc::default() })),
+                Err(_) => return Ok(Some(Limited { names: &[], access: Arc::default() })),
             },
             Caller::Token { user: name, revision } => match self.user(name) {
                 Ok(user) if *revision >= user.password_revision.max(self.settings.enabled_revision) => (name, user),
@@ -113,10 +97,11 @@ impl AuthState {
 
         let names = &user.roles;
         let look_up = || {
-            let roles = names.iter().filter_map(|name| self.roles.get(name.as_str()).cloned());
-            names.iter().all(|name| name != ROOT).then(|| roles.collect())
+            let roles: Vec<&Role> =
+                names.iter().filter_map(|name| self.roles.get(name.as_str())).map(Arc::as_ref).collect();
+            names.iter().all(|name| name != ROOT).then(|| Access::of(&roles))
         };
-        Ok(self.held_roles.of(name, look_up).map(|roles| Limited { names, roles }))
+        Ok(self.held_roles.of(name, look_up).map(|access| Limited { names, access }))
     }
 
     /// Requires any authenticated caller.
@@ -150,8 +135,8 @@ impl AuthState {
         match (earlier.limits(caller), self.limits(caller)) {
             (Err(_), _) | (_, Ok(None)) => true,
             (Ok(Some(before)), Ok(Some(now))) => {
-                let mut spans = before.roles().flat_map(|role| &role.readable().0);
-                spans.all(|(start, end)| now.covers(Role::readable, start, end.as_slice()))
+                let mut spans = before.access.readable.0.iter();
+                spans.all(|(start, end)| now.access.readable.covers(start, end.as_slice()))
             }
             (Ok(_), _) => false,
         }

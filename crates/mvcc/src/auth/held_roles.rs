@@ -1,11 +1,11 @@
-//! The roles of each user who has made a request, so that the next request need not look them up by name.
+//! The merged permissions of each user who has made a request, so that the next request need not visit each role.
 
-use super::Role;
+use super::role::Access;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// `None` stands for the root role.
-pub(super) type Held = Option<Arc<[Arc<Role>]>>;
+pub(super) type Held = Option<Arc<Access>>;
 
 /// A cache, which is no part of the auth state: a clone is empty, and all are equal.
 #[derive(Default)]

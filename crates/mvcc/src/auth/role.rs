@@ -28,13 +28,16 @@ impl End<Bytes> {
 pub(super) struct Spans(pub(super) Vec<(Bytes, End<Bytes>)>);
 
 impl Spans {
-    fn merge<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
+    fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         let end = |permission: &Permission| match &permission.range_end[..] {
             [] => End::Before([&permission.key[..], &[0]].concat().into()),
             [0] => End::Open,
             _ => End::Before(permission.range_end.clone()),
         };
-        let mut ranges: Vec<_> = permissions.map(|permission| (permission.key.clone(), end(permission))).collect();
+        Self::merge(permissions.map(|permission| (permission.key.clone(), end(permission))).collect())
+    }
+
+    fn merge(mut ranges: Vec<(Bytes, End<Bytes>)>) -> Self {
         ranges.retain(|(start, end)| End::Before(&start[..]) < end.as_slice());
         ranges.sort();
         let mut merged: Vec<(Bytes, End<Bytes>)> = Vec::new();
@@ -47,11 +50,32 @@ impl Spans {
         Self(merged)
     }
 
-    /// The end of the span that contains `key`.
-    pub(super) fn end_around(&self, key: &[u8]) -> Option<End<&[u8]>> {
-        let after = self.0.partition_point(|(start, _)| &start[..] <= key);
-        let (_, end) = self.0.get(after.checked_sub(1)?)?;
-        Some(end.as_slice()).filter(|end| End::Before(key) < *end)
+    /// Whether these spans contain `start` and all keys from there to `end`.
+    pub(super) fn covers(&self, start: &[u8], end: End<&[u8]>) -> bool {
+        let after = self.0.partition_point(|(first, _)| &first[..] <= start);
+        let Some((_, reached)) = self.0[..after].last() else { return false };
+        End::Before(start) < reached.as_slice() && end <= reached.as_slice()
+    }
+}
+
+/// The keys that a role or a user may read and write.
+#[derive(Debug, Default)]
+pub(super) struct Access {
+    pub(super) readable: Spans,
+    pub(super) writable: Spans,
+}
+
+impl Access {
+    /// The union of `roles`. The users of a single role share its spans.
+    pub(super) fn of(roles: &[&Role]) -> Arc<Self> {
+        if let [role] = roles {
+            return role.access().clone();
+        }
+
+        let union = |spans: fn(&Self) -> &Spans| {
+            Spans::merge(roles.iter().flat_map(|role| &spans(role.access()).0).cloned().collect())
+        };
+        Arc::new(Self { readable: union(|access| &access.readable), writable: union(|access| &access.writable) })
     }
 }
 
@@ -63,8 +87,8 @@ pub struct Role {
     permissions: RedBlackTreeMapSync<(Bytes, u64), Permission>,
     /// The key of each grant record. Empty if the permissions are inline.
     recorded_keys: RedBlackTreeMapSync<u64, Bytes>,
-    /// The readable and the writable keys. Merged on first use, because loading a role changes it once for each grant.
-    spans: OnceLock<Arc<[Spans; 2]>>,
+    /// Merged on first use, because loading a role changes it once for each grant.
+    access: OnceLock<Arc<Access>>,
 }
 
 impl PartialEq for Role {
@@ -83,25 +107,16 @@ impl Role {
             create_revision: record.create_revision,
             permissions: inline.collect(),
             recorded_keys: RedBlackTreeMapSync::default(),
-            spans: OnceLock::new(),
+            access: OnceLock::new(),
         }
     }
 
-    pub(super) fn readable(&self) -> &Spans {
-        &self.spans()[0]
-    }
-
-    pub(super) fn writable(&self) -> &Spans {
-        &self.spans()[1]
-    }
-
-    fn spans(&self) -> &[Spans; 2] {
-        self.spans.get_or_init(|| {
-            Arc::new([Type::Read, Type::Write].map(|only| {
-                let types = [only as i32, Type::Readwrite as i32];
-                Spans::merge(self.permissions().filter(|permission| types.contains(&permission.perm_type)))
-            }))
-        })
+    fn access(&self) -> &Arc<Access> {
+        let spans = |only: Type| {
+            let types = [only as i32, Type::Readwrite as i32];
+            Spans::of(self.permissions().filter(|permission| types.contains(&permission.perm_type)))
+        };
+        self.access.get_or_init(|| Arc::new(Access { readable: spans(Type::Read), writable: spans(Type::Write) }))
     }
 
     pub(super) fn has_inline_permissions(&self) -> bool {
@@ -113,7 +128,7 @@ impl Role {
         self.remove(number);
         self.recorded_keys.insert_mut(number, permission.key.clone());
         self.permissions.insert_mut((permission.key.clone(), number), permission);
-        self.spans.take();
+        self.access.take();
     }
 
     /// Removes the permission of a grant record.
@@ -121,7 +136,7 @@ impl Role {
         if let Some(key) = self.recorded_keys.get(&number).cloned() {
             self.permissions.remove_mut(&(key, number));
             self.recorded_keys.remove_mut(&number);
-            self.spans.take();
+            self.access.take();
         }
     }
 
@@ -154,6 +169,6 @@ mod tests {
     #[test]
     fn a_stored_range_without_keys_gives_no_span() {
         let inverted = Permission { key: "d".into(), range_end: "c".into(), ..Default::default() };
-        assert_eq!(Spans::merge([inverted].iter()), Spans::default());
+        assert_eq!(Spans::of([inverted].iter()), Spans::default());
     }
 }

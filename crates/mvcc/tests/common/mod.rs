@@ -141,6 +141,17 @@ impl Harness {
         }
     }
 
+    /// The hash of the database's rows, as `store` computes it.
+    pub fn hash(&self, store: &Store) -> u32 {
+        let mut hash = HashKv::new(store, Revision(0)).expect("a hash");
+        let mut encoded = Vec::new();
+        for row in self.db.rows.values() {
+            hash.encode(&row.borrowed(), |key, position, at| store.is_live_at(key, position, at), &mut encoded);
+        }
+        hash.update(&encoded);
+        hash.finish()
+    }
+
     pub fn range(&self, request: &RangeRequest) -> Result<RangeOut, Error> {
         self.range_in_steps(request, usize::MAX)
     }

@@ -12,7 +12,21 @@ use netsy_mvcc::{HashKv, QuotaUsage};
 
 /// Rows and bytes per read when computing a hash.
 const HASH_ROWS: usize = 1024;
-const HASH_BYTES: usize = 256 << 10;
+const HASH_BYTES: usize = 128 << 10;
+
+/// What one read of the database adds to a hash.
+struct HashStep {
+    encoded: Vec<u8>,
+    rows: usize,
+    /// The position of the last row.
+    end: Option<Position>,
+}
+
+impl HashStep {
+    fn new() -> Self {
+        Self { encoded: Vec::with_capacity(2 * HASH_BYTES), rows: 0, end: None }
+    }
+}
 
 /// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,12 +102,18 @@ impl Node {
         let hashed = netsy_runtime::spawn_blocking(move || {
             let mut after = Position(0);
             loop {
-                let rows = readers.batch_after(after, HASH_ROWS, HASH_BYTES)?;
-                let Some(end) = rows.end() else {
+                let step = readers.collect_after(after, HashStep::new, |step, row| {
+                    let is_live_at = |key: &[u8], position, at| store.read().is_live_at(key, position, at);
+                    hasher.encode(&row, is_live_at, &mut step.encoded);
+                    step.end = Some(row.position);
+                    step.rows += 1;
+                    step.rows < HASH_ROWS && step.encoded.len() < HASH_BYTES
+                })?;
+                let Some(end) = step.end else {
                     return Ok::<u32, netsy_localdb::Error>(hasher.finish());
                 };
                 after = end;
-                hasher.rows(&store.read(), rows.iter());
+                hasher.update(&step.encoded);
             }
         });
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{Event, KvRef, ValueRef};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -48,7 +49,7 @@ pub struct Encoded {
     /// All events.
     pub bytes: Bytes,
     /// The end offset of each event in `bytes`.
-    pub ends: Vec<usize>,
+    pub ends: SmallVec<[usize; 2]>,
 }
 
 impl Encoded {

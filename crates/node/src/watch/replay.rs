@@ -12,6 +12,7 @@ use netsy_api::ids::Revision;
 use netsy_mvcc::watch_match::Matcher;
 use netsy_mvcc::{EventKind, KeyRange};
 use netsy_runtime::simulation::{self, Work};
+use smallvec::SmallVec;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
@@ -56,8 +57,11 @@ enum Source {
 /// The events of one revision, and each target's selection of them.
 struct Matched {
     committed: Arc<CommittedEvents>,
-    hits: Vec<(u32, Selection)>,
+    hits: Hits,
 }
+
+/// Most revisions match one target, and replay's cost is mostly allocations.
+type Hits = SmallVec<[(u32, Selection); 1]>;
 
 /// What a round found for its targets.
 struct Found {
@@ -352,7 +356,7 @@ fn find_matches(
     let mut places: Vec<(Revision, usize)> = vec![(Revision(0), 0); targets.len()];
     for committed in revisions {
         let revision = committed.revision;
-        let mut hits: Vec<(u32, Selection)> = Vec::new();
+        let mut hits = Hits::new();
         for (place, event) in committed.events.iter().enumerate() {
             matcher.for_each_match(&event.kv.key, |i| {
                 let target = &targets[i as usize];

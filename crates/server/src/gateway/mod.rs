@@ -18,14 +18,14 @@ use crate::site::Site;
 use crate::transport::exchange::{Content, Exchange};
 use crate::transport::refusals::{log_denial, log_refusal};
 use crate::transport::shared::HeldBytes;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt, TryStreamExt, stream};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Response, StatusCode};
 use netsy_node::trace::within;
-use netsy_service::body::{Body, PREFIX_BYTES};
+use netsy_service::body::Body;
 use netsy_service::errors::{cancelled, no_message, panicked};
 use netsy_service::request::Envelope;
 use netsy_service::rpc::{Flow, Rpc};
@@ -188,7 +188,7 @@ fn call(
         }
     };
 
-    let messages = sent.map_ok(|body| stream::iter(split_messages(body).map(Ok))).try_flatten();
+    let messages = sent.map_ok(|messages| stream::iter(messages).map(Ok)).try_flatten();
     let json = messages.map(move |message| message.and_then(|message| transcoder.response(message)));
 
     let running = if rpc.flow() == Flow::Unary {
@@ -224,19 +224,6 @@ async fn execute(
     site.metrics.sent(rpc);
     // Does not wait for the receiver, which drops this call once it has the response.
     responses.send_body(body).await
-}
-
-/// Splits a buffer of several length-prefixed messages, as a watch sends it.
-fn split_messages(body: Body) -> impl Iterator<Item = Body> {
-    let (mut framed, long) = match body {
-        Body::Whole(framed) => (framed, None),
-        long @ Body::Pieces(_) => (Bytes::new(), Some(long)),
-    };
-    let messages = std::iter::from_fn(move || {
-        let length = PREFIX_BYTES + framed.get(1..PREFIX_BYTES)?.get_u32() as usize;
-        Some(Body::Whole(framed.split_to(framed.len().min(length))))
-    });
-    messages.chain(long)
 }
 
 /// Adds the gRPC metadata that a client sends as `Grpc-Metadata-NAME`.

@@ -93,16 +93,16 @@ impl JsonRequests {
 }
 
 /// Passes whole responses to the stream that converts them. The call is dropped when the client is gone.
-pub(super) struct JsonResponses(pub(super) Sender<Result<Body, Status>>);
+pub(super) struct JsonResponses(pub(super) Sender<Result<Vec<Body>, Status>>);
 
 impl Responses for JsonResponses {
     fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Frames) -> Poll<Result<(), Status>> {
         ready!(self.0.poll_ready(cx)).map_err(|_| cancelled())?;
-        Poll::Ready(self.0.start_send(Ok(Body::Whole(framed.take_all()))).map_err(|_| cancelled()))
+        Poll::Ready(self.0.start_send(Ok(framed.take_messages())).map_err(|_| cancelled()))
     }
 
     fn send_body(&mut self, body: Body) -> BoxFuture<'_, Result<(), Status>> {
-        self.0.feed(Ok(body)).map_err(|_| cancelled()).boxed()
+        self.0.feed(Ok(vec![body])).map_err(|_| cancelled()).boxed()
     }
 
     fn poll_gone(&mut self, _: &mut Context<'_>) -> Poll<()> {

@@ -198,7 +198,8 @@ impl Encoder {
 fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
     let total = events.iter().map(|event| field_len(event_len(event, with_prev))).sum();
     let mut bytes = Vec::with_capacity(total);
-    let mut ends = Vec::with_capacity(events.len());
+    let mut encoded = Encoded::default();
+    encoded.ends.reserve(events.len());
     for event in events {
         bytes.put_u8(EVENTS_TAG);
         encode_varint(event_len(event, with_prev) as u64, &mut bytes);
@@ -207,9 +208,9 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
         if with_prev && let Some(prev) = &event.prev {
             put_kv(PREV_KV_FIELD, prev, &mut bytes);
         }
-        ends.push(bytes.len());
+        encoded.ends.push(bytes.len());
     }
-    Encoded { bytes: bytes.into(), ends }
+    Encoded { bytes: bytes.into(), ..encoded }
 }
 
 /// Length of the Event message.
