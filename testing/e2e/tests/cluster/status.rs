@@ -304,6 +304,10 @@ mod suite_browser {
         // Snapshots are listed from the bucket every 30 seconds.
         let written_by = "document.querySelector('#snapshots tbody tr').lastChild.textContent";
         browser.wait_for(written_by, |name| name.as_str().is_some_and(|name| ["n1", "n2", "n3"].contains(&name))).await;
+        let time = browser.evaluate("document.querySelector('#snapshots tbody th').textContent");
+        let bucket = store.display().to_string();
+        let as_point = ["diff", "1", time.as_str().expect("text"), "--allow-stale", "--bucket", &bucket];
+        assert!(nodes.run_netsy(&as_point).expect("the time is a point").contains("+ \"key-"));
 
         // A phone screen in dark mode.
         let ground = "getComputedStyle(document.body).backgroundColor";

@@ -30,17 +30,9 @@ function bytes(n) {
   return `${(value < 100 ? short : whole).format(value)} ${units[power]}`;
 }
 
-const two = (n) => String(n).padStart(2, "0");
-
-function clock(ms) {
-  const at = new Date(ms);
-  return `${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}`;
-}
-
-function moment(ms) {
-  const at = new Date(ms);
-  return `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())} ${clock(ms)}`;
-}
+// In UTC and with milliseconds, so that the commands take it as a point.
+const moment = (ms) => new Date(ms).toISOString().replace("T", " ");
+const clock = (ms) => `${moment(ms).slice(11, 19)}Z`;
 
 // ---- elements ----
 
