@@ -8,6 +8,8 @@ source "$root/conformance/migration/kubernetes.sh"
 
 binary="$(realpath -m "${NETSY_BIN:-$root/target/debug/netsy}")"
 declare -A pids=()
+# Further flags of kube-controller-manager.
+controller_flags=()
 
 revision() { curl --fail --silent --show-error -d '{"key":"AA=="}' $kubernetes_store/v3/kv/range | jq -er .header.revision; }
 
@@ -28,7 +30,8 @@ start_kubernetes() {
     kubectl config set-credentials admin --token=admin && kubectl config set-context test --cluster=test --user=admin &&
     kubectl config use-context test || return
   kube-controller-manager --kubeconfig="$KUBECONFIG" --secure-port=0 --leader-elect=false --kube-api-qps=200 --kube-api-burst=200 \
-    --service-account-private-key-file="$dir/sa.key" --root-ca-file="$dir/cached/apiserver.crt" >"$dir/controllers.log" 2>&1 &
+    --service-account-private-key-file="$dir/sa.key" --root-ca-file="$dir/cached/apiserver.crt" "${controller_flags[@]}" \
+    >"$dir/controllers.log" 2>&1 &
   pids[controllers]=$!
 }
 

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Makes an operator's mistakes in a busy Kubernetes cluster, and undoes each with the command that netsy prints. See README.md.
+# Undoes the mistakes that oracle.sh does not generate, in a busy Kubernetes cluster, and opens the ui on them. See README.md.
 #
-# Usage: conformance/kubernetes/incidents.sh [NAME...]   helm, manifests, prune, two-teams, selection, volumes-at-once,
-#                                                        volumes-in-sweep, volumes-late, volumes-gone; default: all
+# Usage: conformance/kubernetes/incidents.sh [NAME...]   two-teams, selection, volumes-late, volumes-gone; default: all
 #        NETSY_BIN=PATH                                  the netsy binary; default: target/debug/netsy
 # shellcheck disable=SC2329 # Functions are called through `check`.
 set -euo pipefail
@@ -38,10 +37,6 @@ manifest() {
       role("Role"; $name),
       object("rbac.authorization.k8s.io/v1"; "RoleBinding"; $name) +
         {roleRef: {apiGroup: "rbac.authorization.k8s.io", kind: "Role", name: $name}, subjects: [{kind: "ServiceAccount", name: $name}]};
-    def definition($kind; $scope): "\($kind | ascii_downcase)s" as $plural |
-      global("apiextensions.k8s.io/v1"; "CustomResourceDefinition"; "\($plural).example.com") +
-        {spec: {group: "example.com", scope: $scope, names: {plural: $plural, kind: $kind},
-          versions: [{name: "v1", served: true, storage: true, schema: {openAPIV3Schema: {type: "object"}}}]}};
     def request: {accessModes: ["ReadWriteOnce"], resources: {requests: {storage: "1Gi"}}};
     def claim($name): object("v1"; "PersistentVolumeClaim"; $name) + {spec: request};
     def volume($claim): global("v1"; "PersistentVolume"; "disk-\($claim)") +
@@ -140,8 +135,8 @@ is_running() { within 60 prints Running in_shop get pod "$@" -o 'jsonpath={..sta
 
 # The team's objects, and Helm's record of the release. Kubernetes replaces the others by itself.
 objects() {
-  { kubectl get namespaces,crds,clusterroles,persistentvolumes --selector=team=shop -o json &&
-    in_shop get "$kinds$custom_kinds" -o json; } |
+  { kubectl get namespaces,clusterroles,persistentvolumes --selector=team=shop -o json &&
+    in_shop get "$kinds" -o json; } |
     jq -cS '.items[] | select(.metadata.labels | .team == "shop" or .owner == "helm") |
       [.kind, (.metadata | .name, .uid, .deletionTimestamp, .labels), .status.phase, .spec, .data, .rules]' | sort
 }
@@ -172,17 +167,6 @@ upgrades() {
     prints 'superseded superseded deployed' in_shop get secrets --selector=owner=helm -o 'jsonpath={..labels.status}'
 }
 
-# The file does not have the Pool, or the Db of the namespace `default`. They go with their definitions.
-install_manifests() {
-  custom_kinds=,dbs,pools
-  manifest 'global("v1"; "Namespace"; "shop"), definition("Db"; "Namespaced"), definition("Pool"; "Cluster")' | tee "$dir/all.json" | create &&
-    within 60 kubectl get dbs,pools &&
-    manifest 'cluster_role, app("web", "api", "cart"), object("example.com/v1"; "Db"; "web", "api")' | tee -a "$dir/all.json" | create &&
-    manifest 'global("example.com/v1"; "Pool"; "main"), (object("example.com/v1"; "Db"; "guest") | of_team("default"))' | create
-}
-
-delete_manifests() { kubectl delete --ignore-not-found --timeout=120s -f "$dir/all.json"; }
-
 # reconcile FILTER: applies a repository that has these objects and the Deployment `db`, whose Pod uses the claim `data`.
 reconcile() {
   manifest "$1"', (deployment("db") | on_node | .spec.template.spec.volumes = [{name: "data", persistentVolumeClaim: {claimName: "data"}}])' |
@@ -196,12 +180,7 @@ install_repository() {
 
 is_marked() { in_shop get "$1" -o json | jq -e .metadata.deletionTimestamp; }
 
-prune() { reconcile 'app("web")' && is_marked persistentvolumeclaim/data; }
-
-prune_beside_billing() { prune && revoke during; }
-
-# A claim that is still marked goes with its last Pod.
-outlives_pod() { in_shop delete pod --selector=app=db --force && sleep 3 && is_as_before && [[ -e "$dir/disks/disk-data" ]]; }
+prune_beside_billing() { reconcile 'app("web")' && is_marked persistentvolumeclaim/data && revoke during; }
 
 # The StatefulSet would replace a missing claim with an empty one. Nothing uses or replaces the claim `idle`.
 install_database() {
@@ -222,7 +201,6 @@ bulk_is_going() { ! in_shop get {configmap,secret,role}/bulk-0; }
 delete_namespace() {
   kubectl delete namespace shop --wait=false || return
   case "$name" in
-  volumes-in-sweep) within 60 is_marked pod/pg-0 ;;
   volumes-late) in_shop wait --for=delete --timeout=120s pod/pg-{0,1} && within 60 bulk_is_going ;;
   volumes-gone) kubectl wait --for=delete --timeout=120s namespace/shop ;;
   esac
@@ -290,18 +268,6 @@ check_objects() {
   check "$name: the other team's Secrets stay deleted" stay_revoked
 }
 
-# undo INSTALL MISTAKE
-undo() { make_mistake "$@" && notice_later && check "$name: the listed command succeeds" run_listed && check_objects; }
-
-trial_helm() { undo install_release uninstall_release && check "$name: helm upgrade works" upgrades; }
-
-trial_manifests() {
-  undo install_manifests delete_manifests &&
-    check "$name: the definition's object in another namespace is back" kubectl get --namespace=default db guest
-}
-
-trial_prune() { undo install_repository prune && check "$name: the claim and its disk outlive the Pod" outlives_pod; }
-
 warned_of() { grep 'in the same burst' "$dir/undelete.log" | grep -F "$1"; }
 
 trial_two-teams() {
@@ -313,14 +279,11 @@ trial_two-teams() {
   check_objects
 }
 
-run_advised() { confirm "$(warned_of /clusterroles/shop | grep -o -m 1 'netsy undelete .*')"; }
-
 trial_selection() {
   make_mistake install_release uninstall_release && notice_later || return
   check "$name: undelete --namespace succeeds" confirm 'netsy undelete --namespace shop' || return
-  check "$name: it wrote nothing outside the namespace" prints '' kubectl get clusterrole shop --ignore-not-found
-  check "$name: it warned of the release's ClusterRole" warned_of /clusterroles/shop || return
-  check "$name: the command in the warning succeeds" run_advised && check_objects && check "$name: helm upgrade works" upgrades
+  check "$name: the release's ClusterRole is back too" kubectl get clusterrole shop || return
+  check_objects && check "$name: helm upgrade works" upgrades
 }
 
 succeeded() { cat "$dir/undelete.log" && ((status == 0)); }
@@ -349,9 +312,6 @@ trial_volumes() {
     fi
   done
   [[ -s "$dir/lost" ]] || check "$name: all disks survive, and the command succeeded" succeeded
-  if [[ "$name" == volumes-at-once || "$name" == volumes-in-sweep ]]; then
-    check "$name: no disk is lost, because the Pods had not exited yet" prints '' cat "$dir/lost"
-  fi
   check "$name: the objects are as before, with each surviving volume bound and under the policy Delete" is_as_before
   check "$name: the other team's Secrets stay deleted" stay_revoked
   [[ "$name" != volumes-gone ]] || return
@@ -361,7 +321,7 @@ trial_volumes() {
 }
 
 trial() {
-  local began custom_kinds='' revoked=()
+  local began revoked=()
   touch "$dir/lost"
   check "$name: netsy, the API server and the controllers start" start_cluster || return
   case "$name" in
@@ -371,4 +331,4 @@ trial() {
 }
 
 PATH="$("$root/scripts/tools.sh" helm | tail -n 1)/bin:$PATH"
-run_trials 'helm manifests prune two-teams selection volumes-at-once volumes-in-sweep volumes-late volumes-gone' "$@"
+run_trials 'two-teams selection volumes-late volumes-gone' "$@"

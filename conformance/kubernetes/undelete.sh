@@ -141,6 +141,13 @@ recipe() {
     bash -e "$dir/recipe" 2>&1 | tee "$dir/$shop.log"
 }
 
+# netsy cannot check the Pods, volumes and addresses of encrypted objects. A Secret or a ConfigMap has none.
+recipe_names_unchecked() {
+  ! recipe && grep '^not recovered: .* could not be checked' "$dir/$shop.log" | cut -d '"' -f 2 | sort |
+    diff - <(printf '/registry/%s\n' {deployments,services/specs}/"$shop"/{web,api,cart} statefulsets/"$shop"/{pg,redis} \
+      persistentvolumeclaims/"$shop"/data-{pg,redis}-{0,1} | sort)
+}
+
 is_as_before() { objects >"$dir/$shop.after" && diff "$dir/$shop.before" "$dir/$shop.after"; }
 
 # The deletion in the other namespace was made in the middle of this one's.
@@ -173,7 +180,11 @@ one_run() {
   [[ "$name" != encrypted ]] || check "$name $run: Kubernetes has encrypted it" is_encrypted || return
   start_watch
   check "$name $run: it is deleted" delete || return
-  check "$name $run: the manual's recipe succeeds" recipe || return
+  if [[ "$name" == encrypted ]]; then
+    check "$name $run: the manual's recipe fails, and names what it could not check" recipe_names_unchecked || return
+  else
+    check "$name $run: the manual's recipe succeeds" recipe || return
+  fi
   check "$name $run: all $(wc -l <"$dir/$shop.before") objects are back with their UIDs, owners and volumes" within 60 is_as_before
   check "$name $run: a watch saw each ConfigMap deleted and added once" within 60 missed_nothing
   crash "${pids[watch]}"
