@@ -57,6 +57,8 @@ pub struct ChangeCause<'a> {
     pub writer: &'a Writer,
     /// The lease that the change's entry revoked.
     revoked: Option<LeaseId>,
+    /// The revision before the change's commit. `None` for a change in a snapshot, since that point is not available.
+    pub before: Option<Revision>,
 }
 
 impl ChangeCause<'_> {
@@ -75,6 +77,10 @@ pub struct ChangeCauses {
     writer: Writer,
     /// Below its compaction, a snapshot has kept keys without the records of their writers.
     writers_from: Revision,
+    /// The revision of the snapshot at which the scan began.
+    start: Revision,
+    /// The revision before each plan of the current batch. A plan is one entry with several revisions.
+    before_plans: BTreeMap<LogIndex, Revision>,
 }
 
 impl ChangeCauses {
@@ -83,6 +89,11 @@ impl ChangeCauses {
         if let Batch::Begin(snapshot) = &batch {
             self.writer = Writer::Unknown;
             self.writers_from = snapshot.as_ref().map_or(Revision(0), |snapshot| snapshot.compact_revision);
+            self.start = snapshot.as_ref().map_or(Revision(0), |snapshot| snapshot.revision);
+        }
+        if let Batch::Entries(_, entries) = &batch {
+            let plans = entries.iter().filter(|entry| entry.is_plan());
+            self.before_plans = plans.map(|entry| (entry.index, entry.revision_before())).collect();
         }
         batch.into_rows()
     }
@@ -107,7 +118,9 @@ impl ChangeCauses {
                 }
             } else if let Mutation::Put { key, .. } | Mutation::Delete { key } = &row.mutation {
                 let writer = if row.revision >= self.writers_from { &self.writer } else { &unknown };
-                visit(&key[..], row, ChangeCause { writer, revoked: revoked.get(&row.index).copied() })?;
+                let before = self.before_plans.get(&row.index).copied().unwrap_or(Revision(row.revision.0 - 1));
+                let before = (row.revision > self.start).then_some(before);
+                visit(&key[..], row, ChangeCause { writer, revoked: revoked.get(&row.index).copied(), before })?;
             }
         }
         Ok(())

@@ -41,6 +41,7 @@ const NAMES: &[&str] = &[
     "snapshot.parts-written",
     "undelete.protected",
     "undelete.written",
+    "undo.revived",
     // Time limits.
     "member-copy-timeout",
     "revision-wait",

@@ -8,6 +8,7 @@
 //!   its objects.
 //! - A *mark* is the put that sets an object's `deletionTimestamp`, or a Helm release's status `uninstalling`. The object
 //!   is then *terminating*, until its key is deleted or a later put *revives* it.
+//! - A value is *opaque* if an API server has stored it, but it does not decode, usually because it is encrypted.
 //! - A *loss* is a mark, or the delete of a key without a mark. It is *routine* if such keys come and go in normal
 //!   operation.
 //! - A [`Deletion`] is one burst of the other losses, with the losses that they set off.
@@ -37,6 +38,7 @@ pub use apply::cluster::{Cluster, ClusterError};
 pub use apply::error::{ApplyError, WriteFailure};
 pub use apply::space::Shortage;
 pub use apply::volumes::Protection;
+pub use apply::workloads::{Rollout, Shortfall};
 pub use apply::write::{IfOutdated, Written};
 pub use deletions::loss::Losses;
 pub use deletions::{Deletion, Latest, Revisions, Unrest};
@@ -45,18 +47,23 @@ pub use history::comparison::{Comparison, compare};
 pub use history::difference::{Difference, Part, differences};
 pub use history::earlier::{LostKeys, Past, ValueSource};
 pub use history::index::{Index, Record};
+pub use history::inverse::Inverse;
+pub use history::numbers::indented;
 pub use history::survey::{Activity, Branch, Column};
+pub use kubernetes::declared::Declarations;
+pub use kubernetes::helm::Release;
 pub use kubernetes::manager::manager;
 pub use kubernetes::object::{Object, Owner};
 pub use kubernetes::selection::{Scope, Selection};
 pub use kubernetes::subject::Subject;
 pub use kubernetes::volume::RETAIN;
-pub use kubernetes::{Layout, decode, is_encrypted, is_secret, manifest};
+pub use kubernetes::workload::Workload;
+pub use kubernetes::{Layout, decode, is_encrypted, is_secret, kubectl_resource, manifest};
 pub use plan::claims::{ClaimFault, ExpectedClaim};
 pub use plan::cluster::{CurrentState, Planned};
 pub use plan::commits::{Commit, Commits, commits};
 pub use plan::hazards::Warnings;
-pub use plan::revert::plan_revert;
+pub use plan::revert::{Revert, plan_revert};
 pub use plan::review::{Remainder, Rescue, Review};
 pub use plan::source::{IdentityMatch, OtherHistory, shares_database};
 pub use plan::undelete::{Undelete, plan_undelete};

@@ -29,6 +29,7 @@ const LISTINGS_MAX: usize = 3;
 pub(crate) struct Claims {
     pub(super) cluster_uid: Option<ClusterIdentity>,
     pub(super) databases: Vec<Incarnation>,
+    pub(super) client_urls: Vec<String>,
     pub(crate) replication: Option<Replication>,
     /// `None` for a backup, which may hold both plaintext and encrypted objects.
     pub(crate) encryption: Option<EncryptionState>,
@@ -82,6 +83,7 @@ impl Claims {
                 return Ok(Self {
                     cluster_uid: details.cluster_uid,
                     databases: vec![],
+                    client_urls: vec![],
                     replication: details.replication,
                     encryption: None,
                     retention: Some(Retention::from_millis(details.retention_ms)),
@@ -109,6 +111,7 @@ impl Claims {
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
             databases: manifest.map(databases).unwrap_or_default(),
+            client_urls: vec![],
             replication: manifest.map(ClusterManifest::replication),
             encryption: manifest.and_then(ClusterManifest::encryption),
             retention: None,
@@ -195,13 +198,20 @@ impl Timeline {
         self.shortfall.lock().clone()
     }
 
-    /// A node that stops gracefully records the log's end in its registration. A damaged one records nothing.
-    pub(super) async fn read_registered_reach(&mut self) -> Result<()> {
+    /// Notes the nodes' client URLs, and the log's end, which a node records when it stops gracefully. A damaged
+    /// registration records nothing.
+    pub(super) async fn read_registrations(&mut self) -> Result<()> {
         let bucket = &**self.log.bucket();
+        let mut registrations = vec![];
         for object in list_all(bucket, layout::NODES, None).await? {
             let read = retried(bucket, || bucket.get(&object.key)).await?;
-            let reach = read.and_then(|read| LogReach::of(&Registration::from_json(&read.bytes).ok()?.extra));
-            self.claims.reach = self.claims.reach.max(reach);
+            registrations.extend(read.and_then(|read| Registration::from_json(&read.bytes).ok()));
+        }
+
+        registrations.sort_by_key(|registration| registration.stopped);
+        for registration in registrations {
+            self.claims.reach = self.claims.reach.max(LogReach::of(&registration.extra));
+            self.claims.client_urls.extend(registration.client_urls);
         }
         Ok(())
     }

@@ -64,7 +64,7 @@ impl Timeline {
     /// data.
     pub async fn open(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let mut timeline = Self::open_unchecked(bucket, progress).await?;
-        timeline.read_registered_reach().await?;
+        timeline.read_registrations().await?;
         match timeline.find_shortfall().await? {
             Some(shortfall) => Err(Error::Incomplete { name: timeline.name(), shortfall }),
             None => Ok(timeline),
@@ -74,7 +74,7 @@ impl Timeline {
     /// Accepts missing objects: [`Point::Latest`] is the newest state that can be read. See [`Self::shortfall`].
     pub async fn open_incomplete(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let mut timeline = Self::open_unchecked(bucket, progress).await?;
-        timeline.read_registered_reach().await?;
+        timeline.read_registrations().await?;
         let shortfall = Mutex::new(timeline.find_shortfall().await?);
         Ok(Self { allows_incomplete: true, shortfall, ..timeline })
     }
@@ -189,6 +189,11 @@ impl Timeline {
     /// The databases of the Primary and the voters. Empty for a backup.
     pub fn databases(&self) -> &[Incarnation] {
         &self.claims.databases
+    }
+
+    /// Where clients reach the registered nodes, the stopped ones last. Empty for a backup.
+    pub fn client_urls(&self) -> &[String] {
+        &self.claims.client_urls
     }
 
     /// Whether it is a backup rather than a cluster's own bucket.

@@ -78,14 +78,24 @@ impl NodeArgs {
         self.endpoints.is_empty().then(|| Self { endpoints: vec![endpoints.to_owned()], ..self.clone() })
     }
 
+    /// The same credentials for the nodes at these URLs.
+    pub fn for_urls(&self, client_urls: &[String]) -> Self {
+        Self { endpoints: client_urls.to_vec(), ..self.clone() }
+    }
+
     /// The same certificates for another node of the cluster, without a user.
     pub fn for_member(&self, client_urls: &[String]) -> Self {
-        Self { endpoints: client_urls.to_vec(), ..self.anonymous() }
+        self.anonymous().for_urls(client_urls)
     }
 
     /// The same endpoints and certificates without a user.
     pub fn anonymous(&self) -> Self {
         Self { login: Login::default(), ..self.clone() }
+    }
+
+    /// Whether a flag or a variable names the endpoints.
+    pub fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty() || std::env::var_os("ETCDCTL_ENDPOINTS").is_some()
     }
 
     fn endpoints(&self) -> Vec<String> {

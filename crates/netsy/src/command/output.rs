@@ -5,6 +5,9 @@ use netsy_api::printable::escaped;
 use netsy_api::writer::Writer;
 use std::io;
 
+/// Of a longer list, a message names only the start.
+const NAMED_MAX: usize = 5;
+
 /// Of a longer value, people see only the start.
 pub const PRINTED_BYTES_MAX: usize = 120;
 
@@ -59,6 +62,13 @@ pub fn writer(writer: &Writer) -> Option<(&'static str, String)> {
 
 pub fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
+}
+
+/// Joins the first names, and counts the others.
+pub fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let named = names.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    if more == 0 { named } else { format!("{named} and {more} more") }
 }
 
 pub fn count(number: usize, noun: &str) -> String {

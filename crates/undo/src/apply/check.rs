@@ -1,11 +1,11 @@
-//! Checks that Kubernetes has kept the objects that were undeleted, and the disks of their claims.
+//! Checks that Kubernetes has kept the objects that a plan has written, and the disks of their claims.
 
 use super::Prepared;
 use super::cluster::Cluster;
 use super::error::{ApplyError, Result, WriteFailure};
 use super::write::Written;
 use crate::kubernetes::Layout;
-use crate::kubernetes::object::Object;
+use crate::kubernetes::object::is_terminating;
 use crate::plan::claims::{ClaimFault, ExpectedClaim};
 use crate::plan::review::Review;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -85,9 +85,7 @@ pub async fn problems<'a>(
         let reason = match cluster.current(key).await? {
             None => ProblemReason::Deleted,
             Some(kv) if kv.create_revision > created_by.0 => ProblemReason::Replaced,
-            Some(kv) if Object::of(&kv.value).is_some_and(|object| object.is_being_deleted) => {
-                ProblemReason::Terminating
-            }
+            Some(kv) if is_terminating(&kv.value) => ProblemReason::Terminating,
             Some(_) => return Ok::<_, ApplyError>(None),
         };
         Ok(Some(Problem { key, reason, is_derived }))

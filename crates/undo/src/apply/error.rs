@@ -59,6 +59,10 @@ pub enum WriteFailure {
     OwnerMissing,
     #[error("its encoding has changed")]
     EncodingChanged,
+    #[error(
+        "the object that must leave is still terminating, and waits for {blockers}: check that controller, and run the command again"
+    )]
+    StillLeaving { blockers: String },
     #[error("it keeps changing")]
     KeepsChanging,
 }

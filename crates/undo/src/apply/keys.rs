@@ -1,4 +1,4 @@
-//! Writes a plan key by key, to a server that cannot commit it at once.
+//! Writes single keys: the edits around a commit, and the plan for a server that cannot commit it at once.
 
 use super::Prepared;
 use super::cluster::{Cluster, ClusterError};
@@ -9,10 +9,13 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, PutResponse, RangeRequest};
 use netsy_api::ids::Revision;
+use netsy_api::mvccpb::KeyValue;
 use netsy_runtime::progress::Progress;
 use tokio::sync::Semaphore;
 
-const WRITES_PARALLEL: usize = 32;
+pub(super) const WRITES_PARALLEL: usize = 32;
+/// A controller may update an object meanwhile.
+pub(super) const ATTEMPTS_MAX: usize = 8;
 /// Well below what a node buffers for one connection. A larger write goes alone.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
@@ -50,6 +53,33 @@ pub(super) async fn write(cluster: &impl Cluster, step: &Step, put: Option<PutRe
     }
 }
 
+/// Replaces a key's value with the result of `edit`, and returns what it has replaced. `None` if the key is absent, or if
+/// that result is `None`.
+pub(super) async fn update(
+    cluster: &impl Cluster,
+    key: &[u8],
+    edit: impl Fn(&KeyValue) -> Result<Option<Vec<u8>>>,
+) -> Result<Option<KeyValue>> {
+    let edit_failed = |error| ApplyError::Edit { key: key.into(), source: Box::new(error) };
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(current) = cluster.current(key).await? else { return Ok(None) };
+        let Some(value) = edit(&current).map_err(edit_failed)? else { return Ok(None) };
+
+        let guard = Step::new(key, Revision(current.mod_revision), None);
+        match write(cluster, &guard, Some(overwrite(&current, value))).await? {
+            Written::At(_) => return Ok(Some(current)),
+            Written::Changed => {}
+            Written::Failed(reason) => return Err(ApplyError::Unwritable { key: key.into(), reason }),
+        }
+    }
+    Err(ApplyError::KeepsChanging { key: key.into() })
+}
+
+/// Gives a key another value, and leaves it its lease.
+pub(super) fn overwrite(current: &KeyValue, value: Vec<u8>) -> PutRequest {
+    PutRequest { key: current.key.clone(), value: value.into(), lease: current.lease, ..Default::default() }
+}
+
 /// A value near the request limit leaves no space for a guard. The key is read before the write instead, and again as of
 /// just before it, so that a write in between is at least reported.
 async fn write_unguarded(
@@ -58,7 +88,7 @@ async fn write_unguarded(
     put: Option<PutRequest>,
 ) -> Result<Written, ClusterError> {
     let key = Bytes::copy_from_slice(&step.key);
-    let planned = step.mod_revision.0;
+    let planned = step.guard();
     if mod_revision(cluster, &key, 0).await? != planned {
         return Ok(Written::Changed);
     }

@@ -3,7 +3,7 @@
 use super::Prepared;
 use super::cluster::Cluster;
 use super::error::{Result, WriteFailure};
-use super::keys::write;
+use super::keys::{ATTEMPTS_MAX, write};
 use super::write::Written;
 use crate::kubernetes::edit::with_owners_of;
 use crate::kubernetes::object::Object;
@@ -13,14 +13,12 @@ use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::Revision;
 
 const WRITES_PARALLEL: usize = 8;
-/// A controller may update an object meanwhile.
-const ATTEMPTS_MAX: usize = 8;
 
 /// Returns the final result of each detached step.
 pub(super) async fn attach_all(
     cluster: &impl Cluster,
     prepared: &Prepared,
-    results: &[Written],
+    results: &[Option<Written>],
 ) -> Result<Vec<(usize, Written)>> {
     let each = stream::iter(&prepared.commits.detached).map(|(index, owners)| async move {
         attach(cluster, prepared, *index, owners, results).await.map(|written| (*index, written))
@@ -34,18 +32,18 @@ async fn attach(
     prepared: &Prepared,
     index: usize,
     owners: &[usize],
-    results: &[Written],
+    results: &[Option<Written>],
 ) -> Result<Written> {
     let steps = &prepared.plan.steps;
     let step = &steps[index];
-    let (Written::At(created), Some(original)) = (&results[index], step.put(&prepared.values)?) else {
-        return Ok(results[index].clone());
+    let (Some(Written::At(created)), Some(original)) = (&results[index], step.put(&prepared.values)?) else {
+        return Ok(results[index].clone().unwrap_or(Written::Changed));
     };
 
     let failed = |reason| Ok(Written::Failed(WriteFailure::Detached(Box::new(reason))));
     for owner in owners {
         let is_back = match (&results[*owner], cluster.current(&steps[*owner].key).await?) {
-            (Written::At(written), Some(kv)) => kv.create_revision <= written.0,
+            (Some(Written::At(written)), Some(kv)) => kv.create_revision <= written.0,
             _ => false,
         };
         if !is_back {
@@ -64,7 +62,7 @@ async fn attach(
         let Some(value) = with_owners_of(&kv.value, &original.value) else {
             return failed(WriteFailure::EncodingChanged);
         };
-        let update = Step { key: step.key.clone(), mod_revision: Revision(kv.mod_revision), wanted: step.wanted };
+        let update = Step::new(&step.key, Revision(kv.mod_revision), step.wanted);
         match write(cluster, &update, Some(PutRequest { value: value.into(), ..original.clone() })).await? {
             Written::At(_) => return Ok(Written::At(*created)),
             Written::Failed(reason) => return failed(reason),

@@ -3,29 +3,23 @@
 use super::Prepared;
 use super::cluster::Cluster;
 use super::error::{ApplyError, Result};
-use super::keys::write;
-use super::write::Written;
+use super::keys::{WRITES_PARALLEL, update};
 use crate::kubernetes::Layout;
 use crate::kubernetes::edit::with_reclaim_policy;
 use crate::kubernetes::volume::{RETAIN, Volume};
-use crate::plan::Step;
 use crate::plan::review::Rescue;
 use futures::{StreamExt, stream};
-use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const WRITES_PARALLEL: usize = 32;
-/// A controller may update an object meanwhile.
-const ATTEMPTS_MAX: usize = 8;
 /// Kubernetes looks at every volume again after 15 s.
 const BINDING_WAIT_MAX: Duration = Duration::from_secs(40);
 const BINDING_POLL: Duration = Duration::from_millis(500);
 
-/// What an undelete has written before its plan.
+/// What an undelete has written before its last plan.
 #[derive(Default)]
 pub struct Protection {
     /// The volumes that were set to `Retain` and still have that policy, each with its earlier policy.
@@ -33,7 +27,9 @@ pub struct Protection {
     /// The volumes that were released already when they were set to `Retain`.
     pub released: BTreeSet<Box<[u8]>>,
     pub revived_count: usize,
-    pub revived_namespaces: BTreeSet<Box<[u8]>>,
+    pub revived_containers: BTreeSet<Box<[u8]>>,
+    /// The keys of earlier plans, each with the revision by which it was written.
+    pub written: BTreeMap<Box<[u8]>, Revision>,
 }
 
 impl Rescue {
@@ -85,7 +81,7 @@ impl Protection {
                 Ok(Some(replaced)) => {
                     self.revived_count += 1;
                     if layout.resource(&replaced.key) == "namespaces" {
-                        self.revived_namespaces.insert(replaced.key[..].into());
+                        self.revived_containers.insert(replaced.key[..].into());
                     }
                 }
                 Ok(None) => {}
@@ -142,28 +138,4 @@ async fn revive(
 
 fn with_policy(volume: &[u8], policy: &str) -> Result<Vec<u8>> {
     with_reclaim_policy(volume, policy).ok_or_else(|| ApplyError::UneditableVolume { policy: policy.to_owned() })
-}
-
-/// Replaces a key's value with the result of `edit`, and returns what it has replaced. `None` if the key is absent, or if
-/// that result is `None`.
-async fn update(
-    cluster: &impl Cluster,
-    key: &[u8],
-    edit: impl Fn(&KeyValue) -> Result<Option<Vec<u8>>>,
-) -> Result<Option<KeyValue>> {
-    let edit_failed = |error| ApplyError::Edit { key: key.into(), source: Box::new(error) };
-    for _ in 0..ATTEMPTS_MAX {
-        let Some(current) = cluster.current(key).await? else { return Ok(None) };
-        let Some(value) = edit(&current).map_err(edit_failed)? else { return Ok(None) };
-
-        let guard = Step { key: key.into(), mod_revision: Revision(current.mod_revision), wanted: None };
-        let put =
-            PutRequest { key: current.key.clone(), value: value.into(), lease: current.lease, ..Default::default() };
-        match write(cluster, &guard, Some(put)).await? {
-            Written::At(_) => return Ok(Some(current)),
-            Written::Changed => {}
-            Written::Failed(reason) => return Err(ApplyError::Unwritable { key: key.into(), reason }),
-        }
-    }
-    Err(ApplyError::KeepsChanging { key: key.into() })
 }

@@ -2,6 +2,7 @@
 
 use super::loss::{End, Loss};
 use crate::kubernetes::KeyPath;
+use crate::kubernetes::controllers::FIXTURES;
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::writer::Writer;
 use netsy_backup::Moment;
@@ -15,8 +16,6 @@ pub(crate) const SWEEP_GAP_MS: i64 = 10_000;
 const ADMISSION_LAG_MS: i64 = 1000;
 /// The namespace controller waits for longer than this before it begins.
 const GRACE_MS: i64 = 3000;
-/// Kubernetes recreates these in every active namespace, so they stay absent only in a terminating one.
-const FIXTURES: [(&str, &str); 2] = [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")];
 
 #[derive(Default)]
 pub(crate) struct Container {

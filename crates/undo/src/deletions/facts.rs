@@ -1,12 +1,13 @@
 //! What a value says about the life of its Kubernetes object, in a few bytes.
 
+use crate::kubernetes::controllers::is_transient;
+use crate::kubernetes::helm::Release;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::volume::Volume;
-use crate::kubernetes::{JOBS, KeyPath, SECRETS, VOLUMES, decode, is_encrypted, list};
+use crate::kubernetes::workload::{has_time_to_live, is_finished};
+use crate::kubernetes::{JOBS, KeyPath, VOLUMES, decode, has_kubernetes_prefix};
+use serde_json::Value;
 use std::num::NonZeroU64;
-
-/// Helm keeps each version of a release in a Secret whose name starts with this.
-const RELEASE_PREFIX: &str = "sh.helm.release.v1.";
 
 /// The hash of an object's UID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -20,6 +21,11 @@ impl Uid {
         }
         NonZeroU64::new(xxhash_rust::xxh3::xxh3_64(uid.as_bytes())).map(Self)
     }
+
+    /// A release's name stands in for the UID of its current record.
+    fn of_release(release: &Release) -> Option<Self> {
+        Self::of(&format!("{}/{}", release.namespace, release.name))
+    }
 }
 
 /// The default describes a key that is not Kubernetes'.
@@ -27,19 +33,25 @@ impl Uid {
 pub(crate) struct Facts {
     /// Both the key and the value have Kubernetes' form.
     pub(crate) is_kubernetes: bool,
+    /// Or opaque for another reason.
     pub(crate) is_encrypted: bool,
     /// The object has a `deletionTimestamp`.
     pub(crate) is_terminating: bool,
     /// The object is a Helm release that `helm uninstall` has begun to remove.
     pub(crate) is_uninstalled: bool,
     pub(crate) uid: Option<Uid>,
-    /// What the object is deleted with: its controller or else its first owner, a volume's claim, or the current
-    /// version of a Helm release.
+    /// What the object is deleted with: its controller or else its first owner, a volume's claim, or else the current
+    /// record of its Helm release.
     pub(crate) parent: Option<Uid>,
     /// The parent is the object's controller.
     pub(crate) has_controller: bool,
+    /// The parent is the Helm release that installed the object.
+    pub(crate) is_installed: bool,
+    /// See [`is_transient`].
+    pub(crate) is_transient: bool,
     pub(crate) is_owned_by_pod: bool,
-    pub(crate) is_finished_job: bool,
+    /// The object is a finished Job that something deletes without being asked.
+    pub(crate) is_spent_job: bool,
     /// See [`Volume::is_released_for_deletion`].
     pub(crate) is_released_volume: bool,
 }
@@ -47,10 +59,11 @@ pub(crate) struct Facts {
 impl Facts {
     pub(crate) fn of(path: Option<KeyPath<'_>>, value: &[u8]) -> Self {
         let Some(path) = path else { return Self::default() };
-        if is_encrypted(value) {
-            return Self { is_kubernetes: true, is_encrypted: true, ..Self::default() };
-        }
-        let Some(object) = Object::of(value) else { return Self::default() };
+        let Some(object) = Object::of(value) else {
+            let is_opaque = has_kubernetes_prefix(value);
+            let is_transient = is_opaque && is_transient(path, value, None);
+            return Self { is_kubernetes: is_opaque, is_encrypted: is_opaque, is_transient, ..Self::default() };
+        };
 
         let parent = object.controller().or(object.owners.first());
         let mut facts = Self {
@@ -59,15 +72,22 @@ impl Facts {
             uid: Uid::of(&object.uid),
             parent: parent.and_then(|parent| Uid::of(&parent.uid)),
             has_controller: object.controller().is_some(),
+            is_transient: is_transient(path, value, Some(&object)),
             is_owned_by_pod: object.owners.iter().any(|owner| owner.kind == "Pod"),
             ..Self::default()
         };
 
         match path.resource {
-            JOBS => facts.is_finished_job = is_finished(value),
+            JOBS => facts.is_spent_job = decode(value).is_some_and(|job| is_cleaned_up(&job, &object)),
             VOLUMES => facts.add_volume(value),
-            _ if is_helm_release(path) => facts.add_release(path, value),
             _ => {}
+        }
+
+        if let Some(release) = Release::of_record(path) {
+            facts.add_record(&release, value);
+        } else if let (None, Some(release)) = (facts.parent, &object.release) {
+            facts.parent = Uid::of_release(release);
+            facts.is_installed = true;
         }
         facts
     }
@@ -83,14 +103,13 @@ impl Facts {
         self.parent = Uid::of(&volume.holder).or(self.parent);
     }
 
-    /// The release's name stands in for the UID of its current version, so that the older versions go with that one.
-    fn add_release(&mut self, path: KeyPath<'_>, value: &[u8]) {
+    /// The older records of a release go with its current record.
+    fn add_record(&mut self, release: &Release, value: &[u8]) {
         let document = decode(value).unwrap_or_default();
         let status = document["metadata"]["labels"]["status"].as_str();
         self.is_uninstalled = matches!(status, Some("uninstalling" | "uninstalled"));
 
-        let without_version = path.name.rsplit_once('.').map_or(path.name, |(start, _)| start);
-        let release = Uid::of(&format!("{}/{without_version}", path.namespace.unwrap_or_default()));
+        let release = Uid::of_release(release);
         if status == Some("superseded") {
             self.parent = release;
         } else {
@@ -99,12 +118,8 @@ impl Facts {
     }
 }
 
-pub(crate) fn is_helm_release(path: KeyPath<'_>) -> bool {
-    path.resource == SECRETS && path.name.starts_with(RELEASE_PREFIX)
-}
-
-fn is_finished(job: &[u8]) -> bool {
-    let document = decode(job).unwrap_or_default();
-    let holding = list(&document["status"]["conditions"]).iter().filter(|condition| condition["status"] == "True");
-    holding.map(|condition| condition["type"].as_str()).any(|kind| matches!(kind, Some("Complete" | "Failed")))
+/// Only people delete any other finished Job, whose presence may be what keeps it from being run again.
+fn is_cleaned_up(job: &Value, object: &Object) -> bool {
+    let is_helm_hook = job["metadata"]["annotations"]["helm.sh/hook"].is_string();
+    is_finished(job) && (has_time_to_live(job) || is_helm_hook || !object.owners.is_empty())
 }

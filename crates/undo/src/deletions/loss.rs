@@ -92,6 +92,12 @@ impl Losses {
         }
     }
 
+    /// Whether the subject has the loss's key, or that of a loss that set it off. An exclusion ends that chain.
+    pub(crate) fn is_selected(&self, subject: &Subject, loss: &Loss) -> bool {
+        let chain = std::iter::successors(Some(loss), |loss| Some(&self.all[loss.cause?]));
+        chain.take_while(|loss| !subject.selection.excludes(&loss.key)).any(|loss| subject.covers(&loss.key))
+    }
+
     /// The loss that set off this one, through any number of others. A loss without a cause is its own root.
     pub(crate) fn root_of(&self, mut index: usize) -> usize {
         while let Some(cause) = self.all[index].cause {

@@ -109,7 +109,8 @@ struct Tree {
 }
 
 impl Losses {
-    /// The subject's deletions, oldest first. The bursts follow the subject's own losses.
+    /// The subject's deletions, oldest first. The bursts follow the subject's own losses, which include all that those have
+    /// set off.
     pub fn deletions(&self, subject: &Subject) -> Vec<Deletion> {
         self.deletions_in(subject, Revisions { first: Revision(0), last: Revision(i64::MAX) })
     }
@@ -128,9 +129,11 @@ impl Losses {
             by_writer.entry(writer).or_default().push(tree);
         }
 
+        let bulk_requests = self.bulk_requests();
         let mut deletions = vec![];
         for trees in by_writer.values() {
-            deletions.extend(self.bursts(trees).into_iter().filter_map(|burst| self.summarize(subject, burst)));
+            let bursts = self.bursts(trees, &bulk_requests);
+            deletions.extend(bursts.into_iter().filter_map(|burst| self.summarize(subject, burst)));
         }
         deletions.sort_by_key(|deletion| deletion.revisions.last);
         deletions
@@ -204,7 +207,7 @@ impl Losses {
         for (index, loss) in self.all.iter().enumerate() {
             // Such a loss was kept only in case its container's mark was hidden.
             let is_unrelated = loss.is_routine && loss.facts.is_kubernetes && loss.cause.is_none();
-            if !is_unrelated && subject.contains(&loss.key) {
+            if !is_unrelated && self.is_selected(subject, loss) {
                 by_root.entry(self.root_of(index)).or_default().push(index);
             }
         }
@@ -218,9 +221,18 @@ impl Losses {
         tree.losses.iter().any(|index| !self.all[*index].is_routine)
     }
 
+    /// The revisions of the requests that deleted several keys.
+    fn bulk_requests(&self) -> HashSet<Revision> {
+        // A revision's losses are adjacent.
+        let counted = self.all.iter().filter(|loss| !loss.is_routine && !loss.is_inferred);
+        let revisions = counted.map(|loss| loss.began.revision);
+        let neighbours = revisions.clone().zip(revisions.skip(1));
+        neighbours.filter(|(one, next)| one == next).map(|(revision, _)| revision).collect()
+    }
+
     /// Splits trees into bursts, newest first. A routine loss neither begins nor prolongs a burst, but belongs to a
-    /// burst whose revisions include it.
-    fn bursts<'a>(&self, trees: &'a [Tree]) -> Vec<&'a [Tree]> {
+    /// burst whose revisions include it. Each of the `bulk_requests` is a burst of its own, because its extent is known.
+    fn bursts<'a>(&self, trees: &'a [Tree], bulk_requests: &HashSet<Revision>) -> Vec<&'a [Tree]> {
         struct Burst {
             first: usize,
             last: usize,
@@ -231,7 +243,12 @@ impl Losses {
         // If a client wrote one of a burst's keys since an earlier loss, that loss was a separate action, and the
         // state before it would lack the write.
         let can_begin_with = |burst: &Burst, root: &Loss| {
-            let pause = self.all[trees[burst.first].root].began.time.0 - root.began.time.0;
+            let next = self.all[trees[burst.first].root].began;
+            if bulk_requests.contains(&next.revision) || bulk_requests.contains(&root.began.revision) {
+                return next.revision == root.began.revision;
+            }
+
+            let pause = next.time.0 - root.began.time.0;
             pause.abs() <= BURST_GAP_MS && burst.last_written < root.began.revision
         };
 
@@ -334,10 +351,11 @@ impl Loss {
 /// A key or prefix that selects the lost keys; `None` without any. As a scope, the key of a container also selects all
 /// its objects.
 fn scope_of(counted: &[&Loss], subject: &Subject) -> Option<Scope> {
-    // A claim selects its volume.
+    // A claim selects its volume, and whatever else is outside the subject follows its cause too.
     let layout = &subject.layout;
     let follows_claim = |loss: &Loss| loss.cause.is_some() && layout.resource(&loss.key) == VOLUMES;
-    let mut keys: Vec<&[u8]> = counted.iter().filter(|loss| !follows_claim(loss)).map(|loss| &loss.key[..]).collect();
+    let follows_cause = |loss: &Loss| follows_claim(loss) || !subject.covers(&loss.key);
+    let mut keys: Vec<&[u8]> = counted.iter().filter(|loss| !follows_cause(loss)).map(|loss| &loss.key[..]).collect();
     if keys.is_empty() {
         keys = counted.iter().map(|loss| &loss.key[..]).collect();
     }

@@ -5,7 +5,7 @@ use super::container::{Container, STATUS_GAP_MS};
 use super::facts::{Facts, Uid};
 use super::loss::{End, Loss, Losses, Put};
 use crate::kubernetes::subject::Subject;
-use crate::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, PODS, SLICES, VOLUMES};
+use crate::kubernetes::{CLAIMS, PODS, SLICES, VOLUMES};
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
@@ -311,15 +311,27 @@ impl<'a> Tracker<'a> {
         }
 
         match layout.resource(&loss.key) {
-            EVENTS | IP_ADDRESSES => true,
+            _ if facts.is_transient => true,
             // An encrypted Pod or EndpointSlice is assumed to have a controller that replaces it.
-            PODS | SLICES => facts.has_controller || facts.is_encrypted,
+            PODS | SLICES => facts.is_encrypted,
             // The deletion of a container takes its objects in any order, and is no clean-up.
             _ if loss.cause.is_some() => false,
             CLAIMS => facts.is_owned_by_pod,
             VOLUMES => self.was_parent_lost_routinely(facts),
-            _ => facts.is_finished_job || self.has_intact_controller(facts) || self.was_parent_lost_routinely(facts),
+            // Without its finished Job, an owner that returns would run the Job again.
+            _ if facts.is_spent_job => self.parent_loss(facts).is_none(),
+            _ => self.has_intact_controller(facts) || self.was_parent_lost_routinely(facts),
         }
+    }
+
+    /// The index of the loss of the object's parent, if that takes the object with it.
+    fn parent_loss(&self, facts: Facts) -> Option<usize> {
+        let index = *self.lost.get(&facts.parent?)?;
+        let parent = &self.losses[index];
+
+        // Only `helm uninstall` deletes a release's objects. The mere loss of a record does not.
+        let is_uninstalling = parent.facts.is_uninstalled && parent.end == End::Pending;
+        (!facts.is_installed || is_uninstalling).then_some(index)
     }
 
     fn has_intact_controller(&self, facts: Facts) -> bool {
@@ -347,8 +359,7 @@ impl<'a> Tracker<'a> {
 
         loss.is_routine = self.is_routine(&loss, has_lease);
         if !loss.is_routine {
-            let parent_loss = loss.facts.parent.and_then(|parent| self.lost.get(&parent).copied());
-            loss.cause = loss.cause.or(parent_loss);
+            loss.cause = loss.cause.or(self.parent_loss(loss.facts));
             self.last_loss_at = Some(loss.last.time);
         }
 

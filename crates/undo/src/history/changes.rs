@@ -1,7 +1,8 @@
 //! The stored changes of some keys, each with the value that it replaced.
 
+use super::inverse::Inverse;
 use crate::kubernetes::subject::Subject;
-use netsy_api::ids::LeaseId;
+use netsy_api::ids::{LeaseId, Revision};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
 use netsy_backup::history::{ChangeCause, scan_changes};
@@ -21,6 +22,20 @@ pub struct KeyChange<'a> {
     pub writer: &'a Writer,
     /// The lease whose end deleted the key. A snapshot may have kept the delete without its lease's revocation.
     pub ended_lease: Option<LeaseId>,
+    /// The revision before the change's commit, if the source has that point.
+    before: Option<Revision>,
+}
+
+impl KeyChange<'_> {
+    /// What undoes the change. `None` also for the end of a lease, and if the source lacks the state before it.
+    pub fn inverse(&self) -> Option<Inverse> {
+        let new = match &self.row.mutation {
+            Mutation::Put { value, .. } => Some(&value[..]),
+            _ if self.ended_lease.is_some() => return None,
+            _ => None,
+        };
+        Inverse::of(self.previous.as_deref(), new, self.before?)
+    }
 }
 
 /// Visits the subject's changes after `since`, oldest first. Returns the ranges of the history that were read, within
@@ -81,7 +96,7 @@ impl Latest {
         let is_delete = matches!(row.mutation, Mutation::Delete { .. });
         let ended_lease = if is_delete { cause.ended_lease(slot.map(|slot| slot.lease)) } else { None };
         let previous = slot.map(|slot| self.read(slot)).transpose()?;
-        Ok(KeyChange { key, row, previous, writer: cause.writer, ended_lease })
+        Ok(KeyChange { key, row, previous, writer: cause.writer, ended_lease, before: cause.before })
     }
 
     /// Reads a key's newest value. There is no file if only one key is tracked.

@@ -1,7 +1,8 @@
 //! What differs between two values: by field if both decode, and otherwise by line.
 
+use super::numbers::{decode_exactly, digits_of};
 use crate::kubernetes::selection::common_prefix_length;
-use crate::kubernetes::{decode, is_encrypted, is_object};
+use crate::kubernetes::{is_encrypted, is_object};
 use serde_json::Value;
 use similar::{Algorithm, DiffTag};
 use std::collections::HashMap;
@@ -75,7 +76,7 @@ pub fn differences(before: &[u8], after: &[u8], hide: bool) -> Vec<Difference> {
         return output;
     }
 
-    if let (Some(old), Some(new)) = (decode(before), decode(after)) {
+    if let (Some(old), Some(new)) = (decode_exactly(before), decode_exactly(after)) {
         let is_kubernetes = is_object(&old) && is_object(&new);
         // Matching list items by name puts their names into the places, which would reveal a hidden value's content.
         let by_name = is_kubernetes && !hide;
@@ -141,7 +142,9 @@ fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, by_name: b
             }
         }
         (Some(Value::Array(old)), Some(Value::Array(new))) => items(place, old, new, by_name, output),
-        (Some(Value::String(old)), Some(Value::String(new))) => lines(place, old.as_bytes(), new.as_bytes(), output),
+        (Some(Value::String(old)), Some(Value::String(new))) if digits_of(old).or(digits_of(new)).is_none() => {
+            lines(place, old.as_bytes(), new.as_bytes(), output)
+        }
         // The field changed its type, so the old leaves are listed as removed and the new leaves as added.
         (Some(old), Some(new)) if has_children(old) || has_children(new) => {
             fields(place, before, None, by_name, output);
@@ -240,7 +243,10 @@ fn has_children(value: &Value) -> bool {
 
 fn part(value: &Value) -> Part {
     match value {
-        Value::String(text) => Part::Text(text.as_bytes().to_vec()),
+        Value::String(text) => match digits_of(text) {
+            Some(digits) => Part::Literal(digits.to_owned()),
+            None => Part::Text(text.as_bytes().to_vec()),
+        },
         _ => Part::Literal(value.to_string()),
     }
 }
@@ -355,6 +361,19 @@ mod tests {
         );
         assert_eq!(listed(b"a\nb\nc\nd", b"b\nc\nx", false), ["line 1: 'a' none", "line 3: 'd' 'x'"]);
         assert_eq!(listed(b"[1]", b"[ 1]", false), [": '[1]' '[ 1]'"]);
+    }
+
+    #[test]
+    fn numbers_differ_in_any_digit() {
+        let before = br#"{"a":1,"b":-9999999999999999998,"c":0.1234567890123456788,"d":1.50}"#;
+        let after = br#"{"a":2,"b":-9999999999999999999,"c":0.1234567890123456789,"d":"1.50"}"#;
+        let expected = [
+            "a: 1 2",
+            "b: -9999999999999999998 -9999999999999999999",
+            "c: 0.1234567890123456788 0.1234567890123456789",
+            "d: 1.50 '1.50'",
+        ];
+        assert_eq!(listed(before, after, false), expected);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys that some deletions have cost a subject. Each returns as it was at a revision of its own.
 pub struct LostKeys {
-    /// The earliest of those revisions, and the time at which the first deletion began.
+    /// The earliest of those revisions, and the last millisecond before the first deletion began.
     pub before: Moment,
     pub(crate) keys: BTreeMap<Box<[u8]>, Revision>,
     /// Other volumes that were lost meanwhile. Each returns only if a selected claim names it.
@@ -59,6 +59,8 @@ impl Losses {
             volumes.insert(loss.key.clone(), Revision(root.began.revision.min(loss.began.revision).0 - 1));
         }
 
+        // As a point, the time at which the deletion began would include its first loss.
+        before.time.0 -= 1;
         before.revision = keys.values().copied().fold(before.revision, Ord::min);
         volumes.retain(|_, point| *point >= self.range.first.revision.min(before.revision));
         Some(LostKeys { before, keys, volumes })

@@ -34,7 +34,7 @@ pub struct Record {
     pub(crate) position: Position,
     pub(crate) key_id: usize,
     /// The number of the key's previous record.
-    previous: Option<u64>,
+    pub(crate) previous: Option<u64>,
     pub revision: Revision,
     pub time: UnixMillis,
     pub(crate) create_revision: Revision,
@@ -140,20 +140,17 @@ impl Index {
     /// the range, or a time before it.
     pub fn moment(&self, point: Point) -> Result<Moment> {
         let Range { first, last } = self.range;
+        let unavailable =
+            || Error::Unavailable { name: self.name.clone(), point, ranges: vec![self.range], damage: vec![] };
         let (until, latest_time) = match point {
             Point::Latest => return Ok(last),
             Point::Revision(revision) if (first.revision..=last.revision).contains(&revision) => {
                 // An undelete or revert commits several revisions atomically, so a revision inside its plan rounds
                 // down.
-                let enclosing_plan = self.plans.iter().find(|(before, after)| (*before..*after).contains(&revision));
-                (enclosing_plan.map_or(revision, |(before, _)| *before), UnixMillis(i64::MAX))
+                (self.enclosing_plan(revision).map_or(revision, |plan| plan.start), UnixMillis(i64::MAX))
             }
-            Point::Time(time) if time >= first.time => (last.revision, time),
-            _ => {
-                let name = self.name.clone();
-                let ranges = vec![self.range];
-                return Err(Error::Unavailable { name, point, ranges, damage: vec![] });
-            }
+            Point::Revision(_) => return Err(unavailable()),
+            Point::Time(time) => (last.revision, time),
         };
 
         let mut moment = first;
@@ -170,7 +167,15 @@ impl Index {
                 moment = Moment { revision: record.revision, time: record.time };
             }
         })?;
-        Ok(moment)
+
+        // A snapshot may be begun after the next changes, so the times of those changes can precede the range's.
+        if moment.time > latest_time { Err(unavailable()) } else { Ok(moment) }
+    }
+
+    /// The revisions before and after the commit of an undelete or revert, if `revision` has only some of its writes.
+    pub(crate) fn enclosing_plan(&self, revision: Revision) -> Option<std::ops::Range<Revision>> {
+        let (before, after) = self.plans.iter().find(|(before, after)| *before < revision && revision < *after)?;
+        Some(*before..*after)
     }
 
     /// At most `count` of the key's changes up to a revision, newest first.

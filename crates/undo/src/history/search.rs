@@ -1,7 +1,8 @@
 //! Finds keys by their words, and by kubectl's names for Kubernetes' kinds.
 
-use super::index::Index;
+use super::index::{Index, Key, Record};
 use super::names;
+use crate::kubernetes::selection::Scope;
 use std::io;
 
 /// What a key must have, in any ASCII case.
@@ -54,15 +55,16 @@ fn terms<'a>(words: &[&'a [u8]]) -> Vec<Term<'a>> {
 }
 
 impl Index {
-    /// The keys that have all these words, in key order, each with whether it exists at the end. A word may be a kind,
-    /// or `KIND/NAME`, as for kubectl.
-    pub fn search<'a>(&'a self, words: &'a [&'a [u8]]) -> impl Iterator<Item = io::Result<(&'a [u8], bool)>> {
-        let terms = terms(words);
-        let found = self.keys.iter().filter(move |key| terms.iter().all(|term| term.is_in(&key.name)));
-        found.map(|key| {
-            let exists = self.record(key.newest)?.is_put();
-            Ok((&key.name[..], exists))
-        })
+    /// The keys that have every word of `text`, each with its newest change. A word may be a kind, or `KIND/NAME`, as for
+    /// kubectl. The key that equals `text` comes first, and the others follow in key order.
+    pub fn search<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = io::Result<(&'a [u8], Record)>> {
+        let words: Vec<&[u8]> = text.split(u8::is_ascii_whitespace).collect();
+        let terms = terms(&words);
+        let has_words = move |key: &&Key| *key.name != *text && terms.iter().all(|term| term.is_in(&key.name));
+
+        let equal = &self.keys[self.span(&Scope::Key(text.to_vec()))];
+        let found = equal.iter().chain(self.keys.iter().filter(has_words));
+        found.map(|key| Ok((&key.name[..], self.record(key.newest)?)))
     }
 }
 

@@ -1,7 +1,13 @@
 //! What Kubernetes' keys and values say about its objects.
 
+pub(crate) mod addresses;
 pub(crate) mod cbor;
+pub(crate) mod controllers;
+pub(crate) mod declared;
 pub(crate) mod edit;
+pub(crate) mod frame;
+pub(crate) mod helm;
+pub(crate) mod lifecycle;
 pub(crate) mod manager;
 pub(crate) mod object;
 pub(crate) mod protobuf;
@@ -11,6 +17,7 @@ pub(crate) mod served;
 pub(crate) mod subject;
 pub(crate) mod volume;
 pub(crate) mod wire;
+pub(crate) mod workload;
 
 use crate::kubernetes::object::Object;
 use crate::kubernetes::protobuf::Binary;
@@ -28,6 +35,14 @@ pub(crate) const SLICES: &str = "endpointslices";
 pub(crate) const EVENTS: &str = "events";
 pub(crate) const JOBS: &str = "jobs";
 pub(crate) const SECRETS: &str = "secrets";
+pub(crate) const CONFIG_MAPS: &str = "configmaps";
+pub(crate) const CRON_JOBS: &str = "cronjobs";
+pub(crate) const DEPLOYMENTS: &str = "deployments";
+pub(crate) const REPLICA_SETS: &str = "replicasets";
+pub(crate) const ENDPOINTS: &str = "services/endpoints";
+pub(crate) const LEASES: &str = "leases";
+/// Objects of these resources have no status, and rarely a finalizer.
+pub(crate) const PLAIN_DATA: [&str; 2] = [SECRETS, CONFIG_MAPS];
 /// What the API server sets, and refuses or misreads in a new object.
 const ASSIGNED_METADATA: [&str; 9] = [
     "creationTimestamp",
@@ -41,18 +56,29 @@ const ASSIGNED_METADATA: [&str; 9] = [
     "uid",
 ];
 
-/// The fields of a JSON, CBOR or Kubernetes protobuf value. `None` for any other value.
+/// The fields of a JSON, CBOR or Kubernetes protobuf value, which Kubernetes may have compressed. `None` for any other
+/// value.
 pub fn decode(value: &[u8]) -> Option<Value> {
+    decode_with(value, Binary::Text)
+}
+
+/// An object's fields as Kubernetes' JSON has them. `None` for a value that is no object, or is encrypted.
+pub(crate) fn decode_object(value: &[u8]) -> Option<Value> {
+    decode_with(value, Binary::Base64).filter(is_object)
+}
+
+fn decode_with(value: &[u8], binary: Binary) -> Option<Value> {
+    let value = &*frame::unframed(value)?;
     match value.trim_ascii_start().first()? {
         b'{' | b'[' => serde_json::from_slice(value).ok(),
-        _ => protobuf::decode(value, Binary::Text).or_else(|| cbor::decode(value)),
+        _ => protobuf::decode(value, binary).or_else(|| cbor::decode(value)),
     }
 }
 
 /// An object as `kubectl apply` accepts it: in a version that the API server serves, and without its status, its
 /// owners and what the API server assigns.
 pub fn manifest(value: &[u8]) -> Option<Value> {
-    let mut object = protobuf::decode(value, Binary::Base64).or_else(|| decode(value)).filter(is_object)?;
+    let mut object = decode_object(value)?;
     served::convert(&mut object);
     remove_fields(&mut object, "", &["status"]);
     remove_fields(&mut object, "/metadata", &ASSIGNED_METADATA);
@@ -85,6 +111,12 @@ pub fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(b"k8s:enc:")
 }
 
+/// Whether the value starts as only an API server's do. If such a value does not decode, it is *opaque*: encrypted,
+/// damaged, or in a newer format.
+pub(crate) fn has_kubernetes_prefix(value: &[u8]) -> bool {
+    is_encrypted(value) || value.starts_with(protobuf::MAGIC) || value.starts_with(frame::MAGIC)
+}
+
 /// Whether the value is a Kubernetes Secret. The key decides for a value that does not decode.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     if let Some(object) = Object::of(value) {
@@ -92,7 +124,7 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     }
 
     // An API server may have any --etcd-prefix, and a decoder may decrypt its values.
-    let is_from_kubernetes = value.starts_with(b"k8s");
+    let is_from_kubernetes = value.starts_with(b"k8s") || value.starts_with(frame::MAGIC);
     let names_secrets = key.split(|byte| *byte == b'/').any(|part| part == b"secrets");
     key.starts_with(b"/registry/secrets/") || (is_from_kubernetes && names_secrets)
 }
@@ -115,6 +147,18 @@ pub(crate) struct KeyPath<'a> {
     pub(crate) resource: &'a str,
     pub(crate) namespace: Option<&'a str>,
     pub(crate) name: &'a str,
+}
+
+/// What kubectl calls a resource, given its name in the keys.
+pub fn kubectl_resource(resource: &str) -> String {
+    match resource {
+        SERVICES => "services".to_owned(),
+        ENDPOINTS => "endpoints".to_owned(),
+        "minions" => "nodes".to_owned(),
+        "ingress" => "ingresses".to_owned(),
+        "controllers" => "replicationcontrollers".to_owned(),
+        other => other.split_once('/').map_or(other.to_owned(), |(group, plural)| format!("{plural}.{group}")),
+    }
 }
 
 impl Layout {
@@ -152,6 +196,13 @@ impl Layout {
     /// Whether the key is that of a namespace or a CRD, whose deletion deletes other objects.
     pub(crate) fn is_container(&self, key: &[u8]) -> bool {
         [NAMESPACES, CRDS].contains(&self.resource(key))
+    }
+
+    /// The arguments with which kubectl names the key's object. Empty for a key that is not Kubernetes'.
+    pub fn kubectl_arguments(&self, key: &[u8]) -> Vec<String> {
+        let Some(path) = self.path(key) else { return vec![] };
+        let namespace = path.namespace.into_iter().flat_map(|name| ["--namespace".to_owned(), name.to_owned()]);
+        namespace.chain([format!("{}/{}", kubectl_resource(path.resource), path.name)]).collect()
     }
 
     /// Empty for a key that is not Kubernetes'.

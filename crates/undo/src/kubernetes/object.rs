@@ -1,6 +1,8 @@
 //! The metadata of a stored Kubernetes object. A scan reads it from every value, so nothing else is decoded.
 
 use super::cbor;
+use super::frame::unframed;
+use super::helm::Release;
 use super::protobuf::MAGIC;
 use super::wire::{Field, bytes_of, fields, number_of};
 use serde::Deserialize;
@@ -14,6 +16,7 @@ const METADATA: u64 = 1;
 const NAMESPACE: u64 = 3;
 const UID: u64 = 5;
 const DELETION_TIMESTAMP: u64 = 9;
+const ANNOTATIONS: u64 = 12;
 const OWNER_REFERENCES: u64 = 13;
 const OWNER_KIND: u64 = 1;
 const OWNER_NAME: u64 = 3;
@@ -31,6 +34,18 @@ pub struct Owner {
     pub(crate) is_controller: Option<bool>,
 }
 
+impl Owner {
+    fn of_protobuf(message: &[u8]) -> Option<Self> {
+        let owner = fields(message)?;
+        Some(Self {
+            kind: text_of(&owner, OWNER_KIND),
+            name: text_of(&owner, OWNER_NAME),
+            uid: text_of(&owner, OWNER_UID),
+            is_controller: Some(number_of(&owner, OWNER_CONTROLLER) != 0),
+        })
+    }
+}
+
 /// The summary of an object. An absent string is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
@@ -40,6 +55,8 @@ pub struct Object {
     pub owners: Vec<Owner>,
     /// The object has a `deletionTimestamp`.
     pub is_being_deleted: bool,
+    /// The Helm release that installed it.
+    pub(crate) release: Option<Release>,
 }
 
 /// An object in JSON or CBOR.
@@ -59,11 +76,38 @@ struct Metadata {
     uid: Option<String>,
     owner_references: Option<Vec<Owner>>,
     deletion_timestamp: Option<IgnoredAny>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Default, Deserialize)]
+struct Annotations {
+    #[serde(rename = "meta.helm.sh/release-name")]
+    release_name: Option<String>,
+    #[serde(rename = "meta.helm.sh/release-namespace")]
+    release_namespace: Option<String>,
+}
+
+impl Annotations {
+    /// Takes an entry of the map in protobuf.
+    fn add(&mut self, entry: &[u8]) -> Option<()> {
+        let entry = fields(entry)?;
+        match bytes_of(&entry, 1)? {
+            b"meta.helm.sh/release-name" => self.release_name = Some(text_of(&entry, 2)),
+            b"meta.helm.sh/release-namespace" => self.release_namespace = Some(text_of(&entry, 2)),
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn release(self) -> Option<Release> {
+        Some(Release { namespace: self.release_namespace?, name: self.release_name? })
+    }
 }
 
 impl Object {
     /// `None` for a value that is no Kubernetes object, or is encrypted.
     pub fn of(value: &[u8]) -> Option<Self> {
+        let value = &*unframed(value)?;
         if let Some(envelope) = value.strip_prefix(MAGIC) {
             return Self::of_protobuf(envelope);
         }
@@ -79,6 +123,7 @@ impl Object {
             uid: metadata.uid.unwrap_or_default(),
             owners: metadata.owner_references.unwrap_or_default(),
             is_being_deleted: metadata.deletion_timestamp.is_some(),
+            release: metadata.annotations.and_then(Annotations::release),
         })
     }
 
@@ -89,15 +134,13 @@ impl Object {
         let metadata = fields(bytes_of(&body, METADATA)?)?;
 
         let mut owners = vec![];
-        for (number, field) in &metadata {
-            let (OWNER_REFERENCES, Field::Bytes(owner)) = (*number, field) else { continue };
-            let owner = fields(owner)?;
-            owners.push(Owner {
-                kind: text_of(&owner, OWNER_KIND),
-                name: text_of(&owner, OWNER_NAME),
-                uid: text_of(&owner, OWNER_UID),
-                is_controller: Some(number_of(&owner, OWNER_CONTROLLER) != 0),
-            });
+        let mut annotations = Annotations::default();
+        for field in &metadata {
+            match *field {
+                (OWNER_REFERENCES, Field::Bytes(owner)) => owners.push(Owner::of_protobuf(owner)?),
+                (ANNOTATIONS, Field::Bytes(entry)) => annotations.add(entry)?,
+                _ => {}
+            }
         }
 
         Some(Self {
@@ -106,6 +149,7 @@ impl Object {
             uid: text_of(&metadata, UID),
             owners,
             is_being_deleted: bytes_of(&metadata, DELETION_TIMESTAMP).is_some(),
+            release: annotations.release(),
         })
     }
 
@@ -119,19 +163,31 @@ fn text_of(message: &[(u64, Field<'_>)], number: u64) -> String {
     String::from_utf8_lossy(bytes_of(message, number).unwrap_or_default()).into_owned()
 }
 
+/// Whether the value is an object with a `deletionTimestamp`.
+pub(crate) fn is_terminating(value: &[u8]) -> bool {
+    Object::of(value).is_some_and(|object| object.is_being_deleted)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::kubernetes::decode;
+    use crate::kubernetes::frame::tests::compressed;
     use crate::kubernetes::protobuf::tests::{envelope, message};
 
     #[test]
     fn every_encoding_gives_the_same_summary() {
         let owner = [&message(&[(1, b"Job"), (3, b"j"), (4, b"owner")])[..], b"\x30\x01"].concat();
-        let protobuf = envelope("Pod", &message(&[(3, b"shop"), (5, b"u"), (9, b"\x08\x01"), (13, &owner)]), b"");
+        let name = message(&[(1, b"meta.helm.sh/release-name"), (2, b"web")]);
+        let namespace = message(&[(1, b"meta.helm.sh/release-namespace"), (2, b"ops")]);
+        let metadata =
+            message(&[(3, b"shop"), (5, b"u"), (9, b"\x08\x01"), (12, &name), (12, &namespace), (13, &owner)]);
+        let protobuf = envelope("Pod", &metadata, b"");
         let object = Object::of(&protobuf).unwrap();
         assert!(object.is_being_deleted && object.namespace == "shop" && object.uid == "u", "{object:?}");
         assert_eq!(object.controller().unwrap().uid, "owner");
+        assert_eq!(object.release, Some(Release { namespace: "ops".to_owned(), name: "web".to_owned() }));
+        assert_eq!(Object::of(&compressed(&protobuf)).as_ref(), Some(&object));
 
         let document = decode(&protobuf).unwrap();
         let mut cbor = vec![];

@@ -34,11 +34,9 @@ pub(crate) fn decode(value: &[u8], binary: Binary) -> Option<Value> {
     let api_version = string(bytes_of(&types, 1)?);
     let kind = string(bytes_of(&types, 2)?);
 
-    // Every object has its metadata in field 1, so even an unknown kind gets the names of those fields.
+    // Every object has metadata.
     bytes_of(&fields(body)?, 1)?;
-    let type_name = "meta/v1.ObjectMeta".to_owned();
-    let only_metadata = [FieldSchema { number: 1, name: "metadata", shape: Shape::One, type_name }];
-    let known = schema::of_kind(api_version.as_str()?, kind.as_str()?).unwrap_or(&only_metadata);
+    let known = schema::of_object(api_version.as_str()?, kind.as_str()?);
 
     // A Secret's data may parse as a message by chance, and must not become part of a field's name.
     let guessed_depth = if kind == "Secret" { 1 } else { DEPTH_MAX };

@@ -11,6 +11,8 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::parse(include_str!("schema.txt")));
+static ONLY_METADATA: LazyLock<Vec<FieldSchema>> =
+    LazyLock::new(|| Vec::from_iter(field("1:metadata=meta/v1.ObjectMeta", "")));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
@@ -73,7 +75,12 @@ pub(crate) fn message(name: &str) -> Option<&'static [FieldSchema]> {
     SCHEMA.messages.get(name).map(Vec::as_slice)
 }
 
-pub(crate) fn of_kind(api_version: &str, kind: &str) -> Option<&'static [FieldSchema]> {
+/// Every object has its metadata in field 1, so even an unknown kind has the names of those fields.
+pub(crate) fn of_object(api_version: &str, kind: &str) -> &'static [FieldSchema] {
+    of_kind(api_version, kind).unwrap_or(&ONLY_METADATA)
+}
+
+fn of_kind(api_version: &str, kind: &str) -> Option<&'static [FieldSchema]> {
     let [_, _, message_name] =
         SCHEMA.kinds.iter().find(|[version, name, _]| *version == api_version && *name == kind)?;
     message(message_name)

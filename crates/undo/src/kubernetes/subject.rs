@@ -1,5 +1,6 @@
-//! What a command is about: keys, and Kubernetes' namespaces and definitions with their objects.
+//! What a command is about: keys, Kubernetes' namespaces and definitions with their objects, and Helm's releases.
 
+use super::helm::Release;
 use super::selection::{Scope, Selection};
 use super::{CRDS, KeyPath, Layout, NAMESPACES};
 
@@ -9,12 +10,14 @@ pub struct Subject {
     pub namespaces: Vec<String>,
     /// Each is `PLURAL.GROUP`.
     pub crds: Vec<String>,
+    /// The subject has their records. A plan adds their objects, which only the values show.
+    pub releases: Vec<Release>,
     pub layout: Layout,
 }
 
 impl Subject {
     pub fn new(selection: Selection, layout: Layout) -> Self {
-        Self { selection, namespaces: vec![], crds: vec![], layout }
+        Self { selection, namespaces: vec![], crds: vec![], releases: vec![], layout }
     }
 
     /// A subject of one scope, as [`add`](Self::add) interprets it.
@@ -38,7 +41,7 @@ impl Subject {
         }
     }
 
-    /// A subject for each key, prefix, namespace and CRD. Every part keeps all the exclusions.
+    /// A subject for each key, prefix, namespace, CRD and release. Every part keeps all the exclusions.
     pub fn parts(&self) -> Vec<Self> {
         let with_scopes = |scopes: Vec<Scope>| {
             let selection = Selection { scopes, excluded: self.selection.excluded.clone() };
@@ -54,6 +57,9 @@ impl Subject {
         }
         for name in &self.crds {
             parts.push(Self { crds: vec![name.clone()], ..with_scopes(vec![]) });
+        }
+        for release in &self.releases {
+            parts.push(Self { releases: vec![release.clone()], ..with_scopes(vec![]) });
         }
         parts
     }
@@ -74,6 +80,10 @@ impl Subject {
         }
 
         let Some(path) = self.layout.path(key) else { return false };
+        if !self.releases.is_empty() && Release::of_record(path).is_some_and(|own| self.releases.contains(&own)) {
+            return true;
+        }
+
         match path.resource {
             NAMESPACES => self.namespaces.iter().any(|namespace| namespace == path.name),
             CRDS => self.crds.iter().any(|crd| crd == path.name),
@@ -93,7 +103,9 @@ impl Subject {
     /// The subject's key, if the subject is a single key.
     pub fn only_key(&self) -> Option<&[u8]> {
         match &self.selection.scopes[..] {
-            [Scope::Key(key)] if self.namespaces.is_empty() && self.crds.is_empty() => Some(key),
+            [Scope::Key(key)] if self.namespaces.is_empty() && self.crds.is_empty() && self.releases.is_empty() => {
+                Some(key)
+            }
             _ => None,
         }
     }
@@ -106,24 +118,40 @@ impl Subject {
         is_selected.then_some(path)
     }
 
-    /// The scopes that were named, with the key of each namespace and definition.
+    /// The scopes that were named, with the key of each namespace and definition, and the prefixes of each release.
     pub fn named_scopes(&self) -> Vec<Scope> {
         let namespaces = self.namespaces.iter().map(|name| Scope::Key(self.layout.key(NAMESPACES, name)));
         let crds = self.crds.iter().map(|name| Scope::Key(self.layout.key(CRDS, name)));
         let scopes = self.selection.scopes.iter().cloned();
-        scopes.chain(namespaces).chain(crds).collect()
+        scopes.chain(namespaces).chain(crds).chain(self.release_scopes()).collect()
+    }
+
+    fn release_scopes(&self) -> impl Iterator<Item = Scope> {
+        self.releases.iter().flat_map(|release| release.record_scopes(&self.layout))
+    }
+
+    /// Takes the [named scopes](Self::named_scopes) that have no keys. Removes a release's prefix if its other prefix
+    /// has keys.
+    pub fn excuse_unused_prefixes(&self, unmatched: &mut Vec<Scope>) {
+        for release in &self.releases {
+            let own = release.record_scopes(&self.layout);
+            if !own.iter().all(|scope| unmatched.contains(scope)) {
+                unmatched.retain(|scope| !own.contains(scope));
+            }
+        }
     }
 
     /// Scopes that hold every key of the subject. A namespace's objects may lie anywhere among Kubernetes' keys.
     pub fn outer_scopes(&self) -> Selection {
         let mut scopes = self.selection.scopes.clone();
+        scopes.extend(self.release_scopes());
         if !self.namespaces.is_empty() || !self.crds.is_empty() {
             scopes.push(Scope::Prefix(self.layout.root.as_bytes().to_vec()));
         }
         Selection { scopes, excluded: vec![] }
     }
 
-    /// The prefix of the earlier state that [`plan_undelete`](crate::plan::undelete::plan_undelete) needs.
+    /// The prefix of the earlier state that a plan needs.
     pub fn state_prefix(&self) -> Vec<u8> {
         let mut outer = self.outer_scopes();
         outer.scopes.extend(self.context());

@@ -55,6 +55,14 @@ pub(crate) fn encode(number: u32, bytes: &[u8]) -> Vec<u8> {
     encoded
 }
 
+/// A field that holds an integer.
+pub(crate) fn encode_number(number: u32, value: i64) -> Vec<u8> {
+    let mut encoded = vec![];
+    encode_key(number, WireType::Varint, &mut encoded);
+    encode_varint(value as u64, &mut encoded);
+    encoded
+}
+
 /// Consumes one field, and returns it with its number. `None` if it is malformed or a group, which Kubernetes never
 /// uses.
 fn next<'a>(input: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {

@@ -3,7 +3,6 @@
 use super::UndoPlan;
 use super::review::{Remainder, Review};
 use crate::deletions::Deletion;
-use crate::deletions::facts::{Facts, Uid};
 use crate::deletions::loss::{End, Loss, Losses};
 use crate::history::difference::differences;
 use crate::history::earlier::ValueSource;
@@ -12,7 +11,6 @@ use crate::kubernetes::subject::Subject;
 use netsy_api::ids::{Position, Revision};
 use netsy_backup::{Result, Values, Version};
 use std::collections::{BTreeSet, HashSet};
-use std::io;
 
 /// Reviews a plan whose point the operator chose. Finds the later changes that the plan leaves out, and whether the
 /// point lies within a deletion.
@@ -58,7 +56,6 @@ pub(crate) async fn review_point(
 
     let in_progress = losses.first_marking(subject, &review.being_deleted, point);
     review.before_deletion = in_progress.map(|deletion| deletion.before.revision);
-    review.owned_elsewhere = losses.owned_elsewhere(subject, plan, values)?;
     Ok(())
 }
 
@@ -86,27 +83,11 @@ impl Losses {
         marking.min_by_key(|deletion| deletion.before.revision)
     }
 
-    /// The objects outside the subject that the plan's objects owned, and that were lost after the plan's point.
-    fn owned_elsewhere(&self, subject: &Subject, plan: &UndoPlan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
-        let mut owners: HashSet<Uid> = HashSet::new();
-        for step in &plan.steps {
-            let Some((path, wanted)) = subject.layout.path(&step.key).zip(step.wanted) else { continue };
-            owners.extend(Facts::of(Some(path), &values.get(&wanted)?).uid);
-        }
-
-        let is_left = |loss: &&Loss| !loss.is_routine && loss.is_in_effect() && !subject.covers(&loss.key);
-        let mut left: Vec<&Loss> = self.all.iter().filter(is_left).collect();
-        left.retain(|loss| loss.began.revision > plan.at.revision);
-
-        // Kubernetes' deletes cascade, so the dependents that one round finds are the owners of the next round.
-        let mut owned = BTreeSet::new();
-        while !owners.is_empty() {
-            let is_owned = |loss: &mut &Loss| loss.facts.parent.is_some_and(|parent| owners.contains(&parent));
-            let dependents: Vec<&Loss> = left.extract_if(.., is_owned).collect();
-            owned.extend(dependents.iter().map(|loss| loss.key.clone()));
-            owners = dependents.iter().filter_map(|loss| loss.facts.uid).collect();
-        }
-        Ok(owned)
+    /// The keys outside the subject whose loss the subject's own losses have set off after `point`.
+    pub(crate) fn dependents(&self, subject: &Subject, point: Revision) -> HashSet<&[u8]> {
+        let later = self.all.iter().filter(|loss| loss.cause.is_some() && loss.began.revision > point);
+        let dependents = later.filter(|loss| !subject.covers(&loss.key) && self.is_selected(subject, loss));
+        dependents.map(|loss| &loss.key[..]).collect()
     }
 
     /// For each burst across the whole cluster that has one of these deletions: what the plan leaves lost, other than
@@ -114,7 +95,7 @@ impl Losses {
     pub(crate) fn remainders(&self, subject: &Subject, deletions: &[Deletion], plan: &UndoPlan) -> Vec<Remainder> {
         let own: HashSet<usize> = deletions.iter().flat_map(|own| &own.members).map(|member| member.index).collect();
         let is_left = |loss: &&Loss| {
-            let is_handled = subject.covers(&loss.key) || subject.selection.excludes(&loss.key);
+            let is_handled = self.is_selected(subject, loss) || subject.selection.excludes(&loss.key);
             loss.is_in_effect() && !is_handled && plan.step_for(&loss.key).is_none()
         };
 

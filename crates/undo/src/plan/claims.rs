@@ -5,7 +5,7 @@ use super::{Action, UndoPlan};
 use crate::deletions::loss::Losses;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::volume::{RETAIN, Volume};
-use crate::kubernetes::{CLAIMS, Layout, NAMESPACES, VOLUMES, decode, is_encrypted};
+use crate::kubernetes::{CLAIMS, Layout, NAMESPACES, VOLUMES, decode};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// A claim as it must be after an undelete.
@@ -34,7 +34,7 @@ pub enum ClaimFault {
 
 impl ExpectedClaim {
     /// `None` for a value that is encrypted, or no object.
-    fn of(value: &[u8], layout: &Layout) -> Option<Self> {
+    pub(crate) fn of(value: &[u8], layout: &Layout) -> Option<Self> {
         let uid = Object::of(value)?.uid;
         let document = decode(value)?;
 
@@ -95,7 +95,7 @@ impl<'a> ClaimReview<'a> {
     }
 
     pub(crate) fn add_claim(&mut self, key: &[u8], value: &[u8]) {
-        self.has_encrypted_claims |= is_encrypted(value);
+        self.has_encrypted_claims |= Object::of(value).is_none();
         self.claims.extend(ExpectedClaim::of(value, self.layout).map(|claim| (key.into(), claim)));
     }
 
@@ -127,7 +127,10 @@ impl<'a> ClaimReview<'a> {
                 Some(Some(volume)) if volume.policy != RETAIN && !volume.belongs_to_other_than(&claim.uid) => {
                     review.rescue.volumes.insert(volume_key.into(), volume.policy.clone());
                 }
-                Some(None) => may_hide_danger = true,
+                Some(None) => {
+                    may_hide_danger = true;
+                    review.unchecked.insert(volume_key.into());
+                }
                 _ => {}
             }
         }
@@ -141,7 +144,6 @@ impl<'a> ClaimReview<'a> {
             }
         }
 
-        review.has_encrypted_claims = self.has_encrypted_claims;
         review.claims = self.marked_claims;
         review.claims.append(&mut self.claims);
     }

@@ -1,10 +1,9 @@
 //! The running cluster, as the planners see it.
 
 use super::UndoPlan;
-use super::hazards::{Hazards, Warnings};
+use super::hazards::Hazards;
 use super::planner::Planner;
 use super::review::Review;
-use crate::kubernetes::Layout;
 use crate::kubernetes::selection::Selection;
 use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::LeaseId;
@@ -45,29 +44,35 @@ pub(crate) async fn compare<C: CurrentState>(
     mut planner: Planner,
     mut observe: impl FnMut(&KeyValue) -> bool,
 ) -> Result<UndoPlan, C::Error> {
+    let mut compared = Ok(());
     let visit = |current: &KeyValue| {
-        if observe(current) {
-            planner.compare(current);
+        if compared.is_ok() && observe(current) {
+            compared = planner.compare(current);
         }
-        ControlFlow::Continue(())
+        if compared.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     let header = cluster.each_key(scopes, visit).await?;
+    compared?;
 
     let ended = cluster.ended_leases(planner.leases()).await?;
-    Ok(planner.finish(&header, &ended))
+    Ok(planner.finish(&header, &ended)?)
 }
 
-/// Skips the steps that would harm Kubernetes' live objects, and returns the hazards that remain.
+/// Skips the steps that would harm Kubernetes' live objects, and adds the hazards that remain to the review.
 pub(crate) async fn avoid_hazards<C: CurrentState>(
     cluster: &C,
     plan: &mut UndoPlan,
     values: &Values,
-    layout: &Layout,
-) -> Result<Warnings, C::Error> {
-    let mut hazards = Hazards::new(plan, values, layout)?;
+    review: &mut Review,
+) -> Result<(), C::Error> {
+    let layout = plan.layout.clone();
+    let mut hazards = Hazards::new(plan, values, &layout)?;
     let scopes = hazards.scopes();
     if !scopes.scopes.is_empty() {
         cluster.each_key(&scopes, |current| hazards.observe(current)).await?;
     }
-    Ok(hazards.finish(plan))
+
+    review.unchecked.extend(hazards.unchecked_services());
+    review.hazards = hazards.finish(plan);
+    Ok(())
 }

@@ -4,9 +4,9 @@
 //! the controllers that act on stale caches make a separate [`Stage`] necessary.
 
 use super::{Action, Step};
-use crate::kubernetes::edit::without_owners;
+use crate::kubernetes::controllers::{FIXTURES, ROLLOUT_HISTORY, is_derived};
 use crate::kubernetes::object::Object;
-use crate::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, PODS, SLICES, VOLUMES, decode, is_encrypted};
+use crate::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, PODS, VOLUMES, has_kubernetes_prefix};
 use netsy_api::plan;
 use netsy_backup::Values;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,12 +15,6 @@ use std::io;
 /// An upper bound on a write's encoded size, excluding key and value.
 const WRITE_FRAME_BYTES: usize = 48;
 const PASSIVE: [&str; 4] = ["configmaps", "secrets", CLAIMS, VOLUMES];
-const ROOT_CA: (&str, &str) = ("configmaps", "kube-root-ca.crt");
-const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
-/// The label of an APIService that the API server registers by itself, such as that of a CRD's group.
-const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// Their owners' controllers create them again, and nothing is lost.
-const REPLACEABLE: [&str; 3] = ["replicasets", "controllerrevisions", SLICES];
 
 /// How to write a plan.
 #[derive(Debug, Default)]
@@ -32,7 +26,7 @@ pub struct Commits {
     pub objects: Vec<usize>,
     /// The steps among `objects` whose object a controller derives from other objects, and may replace at any time.
     pub derived: Vec<usize>,
-    /// The steps that are first written [`without_owners`], each with the steps of its owners.
+    /// The steps that are first written without their owner references, each with the steps of its owners.
     pub detached: BTreeMap<usize, Vec<usize>>,
     pub has_encrypted: bool,
     /// What all the commits together cost of the database's quota.
@@ -84,7 +78,8 @@ pub fn commits(steps: &[Step], values: &Values, layout: &Layout) -> io::Result<C
         if step.wanted.is_some() {
             quota_bytes += plan::put_quota_bytes(step.key.len() + value.len());
         }
-        items.push(Item::new(&step.key, &value, step.action(), layout));
+        let action = if step.is_replacement() { Action::Create } else { step.action() };
+        items.push(Item::new(&step.key, &value, action, layout));
     }
 
     let commits = divide(&items, Size { writes: plan::WRITES_MAX, bytes: plan::BYTES_MAX });
@@ -103,28 +98,24 @@ struct Item<'a> {
     object: Option<Box<Object>>,
     /// The object can be created without its owner references, and get them back later.
     is_detachable: bool,
-    /// The API server creates the object again by itself.
-    is_automanaged: bool,
+    /// See [`is_derived`].
+    is_derived: bool,
 }
 
 impl<'a> Item<'a> {
     fn new(key: &'a [u8], value: &[u8], action: Action, layout: &Layout) -> Self {
         let object = Object::of(value).map(Box::new);
         let namespace = layout.namespace(key);
-        let is_kubernetes_value = object.is_some() || is_encrypted(value);
+        let is_kubernetes_value = object.is_some() || has_kubernetes_prefix(value);
         let path = if is_kubernetes_value { layout.path(key) } else { None };
 
-        // A detached object is first created without its owner references, which only some encodings let us remove.
         let has_owners = object.as_ref().is_some_and(|object| !object.owners.is_empty());
-        let is_detachable = action == Action::Create && has_owners && without_owners(value).is_some();
+        let is_detachable = action == Action::Create && has_owners;
 
-        let is_api_service = path.is_some_and(|path| path.resource == API_SERVICES);
-        let has_label =
-            || decode(value).is_some_and(|document| document["metadata"]["labels"][AUTOMANAGED].is_string());
-        let is_automanaged = is_api_service && has_label();
+        let is_derived = path.is_some_and(|path| is_derived(path, value, object.as_deref()));
 
         let bytes = WRITE_FRAME_BYTES + key.len() + value.len();
-        Self { path, namespace, action, bytes, object, is_detachable, is_automanaged }
+        Self { path, namespace, action, bytes, object, is_detachable, is_derived }
     }
 
     fn resource(&self) -> &str {
@@ -148,19 +139,7 @@ impl<'a> Item<'a> {
 
     /// Whether Kubernetes creates this object in every active namespace.
     fn is_automatic(&self) -> bool {
-        self.path.is_some_and(|path| [("serviceaccounts", "default"), ROOT_CA].contains(&(path.resource, path.name)))
-    }
-
-    /// Whether a controller derives this object from other objects, and may replace it at any time.
-    fn is_derived(&self) -> bool {
-        let Some(path) = self.path else { return false };
-
-        // An encrypted Pod cannot be decoded, and is assumed to have a controller.
-        let is_controlled_pod =
-            path.resource == PODS && self.object.as_ref().is_none_or(|pod| pod.controller().is_some());
-        let lists_endpoints = [SLICES, "services/endpoints"].contains(&path.resource);
-        let is_root_ca = (path.resource, path.name) == ROOT_CA;
-        is_controlled_pod || lists_endpoints || is_root_ca || self.is_automanaged
+        self.path.is_some_and(|path| FIXTURES.contains(&(path.resource, path.name)))
     }
 
     /// Whether the step overwrites an existing namespace, which is how a plan revives a terminating namespace.
@@ -182,7 +161,7 @@ impl<'a> Item<'a> {
         let has_hidden_owners = self.object.is_none();
         match (self.resource(), self.action) {
             (PODS, Action::Create) if ends_chain || has_hidden_owners => Stage::Pods,
-            (resource, Action::Create) if ends_chain && REPLACEABLE.contains(&resource) => Stage::Dependents,
+            (resource, Action::Create) if ends_chain && ROLLOUT_HISTORY.contains(&resource) => Stage::Dependents,
             _ => Stage::Objects,
         }
     }
@@ -219,7 +198,7 @@ fn divide(items: &[Item<'_>], size_max: Size) -> Commits {
         if is_kubernetes_object {
             result.objects.push(index);
             result.has_encrypted |= item.object.is_none();
-            let controller_may_replace_it = item.is_derived() || stage == Stage::Dependents;
+            let controller_may_replace_it = item.is_derived || stage == Stage::Dependents;
             if controller_may_replace_it {
                 result.derived.push(index);
             }
@@ -319,6 +298,7 @@ fn pack(items: &[Item<'_>], namespaces: impl Iterator<Item = Vec<usize>>, size_m
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kubernetes::controllers::AUTOMANAGED;
     use serde_json::json;
 
     fn object(uid: &str, owners: &[&str]) -> String {

@@ -1,8 +1,9 @@
 //! Finds the writes of a plan that would harm the objects that Kubernetes has now.
 
 use super::{Skip, UndoPlan};
+use crate::kubernetes::addresses::Address;
 use crate::kubernetes::selection::{Scope, Selection};
-use crate::kubernetes::{Layout, SERVICES, decode, is_encrypted, list, wire};
+use crate::kubernetes::{Layout, SERVICES, decode, wire};
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::Values;
@@ -17,14 +18,15 @@ const KMS_KEY_ID_FIELD: u64 = 2;
 pub(crate) struct Hazards<'a> {
     layout: &'a Layout,
     /// The addresses and node ports of each Service that the plan writes.
-    wanted: BTreeMap<Box<[u8]>, Vec<String>>,
+    wanted: BTreeMap<Box<[u8]>, Vec<Address>>,
     /// The addresses and node ports of the cluster's Services, each with the Service's key.
-    taken: HashMap<String, Box<[u8]>>,
+    taken: HashMap<Address, Box<[u8]>>,
     /// By resource and form: when the plan's newest such value was written. Removed once a live value has that form.
     forms: BTreeMap<(String, Form), Revision>,
     /// By resource: when its newest live value was written.
     newest: HashMap<String, Revision>,
-    has_encrypted_services: bool,
+    /// A live Service does not decode, which hides its addresses.
+    has_opaque_services: bool,
 }
 
 /// How an API server has stored a value. It can read only the forms that its encryption configuration lists.
@@ -46,8 +48,6 @@ pub struct Warnings {
     pub retired_plaintext: BTreeSet<String>,
     /// Like `retired_keys`, but no live value was written later, so the key may still be in use.
     pub unconfirmed_keys: BTreeSet<String>,
-    /// The addresses of encrypted Services cannot be compared.
-    pub has_encrypted_services: bool,
 }
 
 impl<'a> Hazards<'a> {
@@ -60,7 +60,7 @@ impl<'a> Hazards<'a> {
             taken: HashMap::new(),
             forms: BTreeMap::new(),
             newest: HashMap::new(),
-            has_encrypted_services: false,
+            has_opaque_services: false,
         };
 
         for step in &plan.steps {
@@ -76,8 +76,7 @@ impl<'a> Hazards<'a> {
             *written = version.mod_revision.max(*written);
 
             if resource == SERVICES {
-                hazards.has_encrypted_services |= is_encrypted(&value);
-                hazards.wanted.insert(step.key.clone(), addresses(&value));
+                hazards.wanted.insert(step.key.clone(), Address::all_of(&value));
             }
         }
         Ok(hazards)
@@ -99,11 +98,10 @@ impl<'a> Hazards<'a> {
         // A form that a live value has must still be configured, so the plan's use of that form is safe.
         self.forms.remove(&(resource.to_owned(), Form::of(&current.value)));
 
-        // The plan's Services must not take a live Service's address. Encryption hides addresses, which merits a
-        // warning.
+        // The plan's Services must not take a live Service's address.
         if resource == SERVICES {
-            self.has_encrypted_services |= is_encrypted(&current.value);
-            for address in addresses(&current.value) {
+            self.has_opaque_services |= decode(&current.value).is_none();
+            for address in Address::all_of(&current.value) {
                 self.taken.insert(address, current.key[..].into());
             }
             return ControlFlow::Continue(());
@@ -111,6 +109,14 @@ impl<'a> Hazards<'a> {
 
         let has_unconfirmed_form = self.forms.keys().any(|(of, _)| of == resource);
         if has_unconfirmed_form { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    /// The Services of the plan whose addresses an opaque Service may have.
+    pub(crate) fn unchecked_services(&self) -> Vec<Box<[u8]>> {
+        if !self.has_opaque_services {
+            return vec![];
+        }
+        self.wanted.iter().filter(|(_, addresses)| !addresses.is_empty()).map(|(key, _)| key.clone()).collect()
     }
 
     /// Skips each Service of the plan whose address or node port a live Service keeps, and returns the remaining
@@ -121,11 +127,11 @@ impl<'a> Hazards<'a> {
         plan.skip(|step| {
             let wanted = self.wanted.get(&step.key)?;
             let (address, holder) = wanted.iter().find_map(|address| self.taken.get_key_value(address))?;
-            Some(Skip::AddressTaken { address: address.clone(), holder: holder.clone() })
+            Some(Skip::AddressTaken { address: address.to_string(), holder: holder.clone() })
         });
 
         // The plan's values have these forms, and no live value of the same resource does.
-        let mut warnings = Warnings { has_encrypted_services: self.has_encrypted_services, ..Warnings::default() };
+        let mut warnings = Warnings::default();
         for ((resource, form), last_used) in self.forms {
             let is_retired = self.newest.get(&resource).is_some_and(|newest| *newest > last_used);
             match form {
@@ -157,30 +163,4 @@ fn encryption_key(value: &[u8]) -> Option<String> {
         words.extend(wire::bytes_of(&fields, KMS_KEY_ID_FIELD));
     }
     Some(String::from_utf8_lossy(&words.join(&b':')).into_owned())
-}
-
-/// The cluster IPs and node ports that a Service has reserved. Empty if the value cannot be decoded.
-fn addresses(service: &[u8]) -> Vec<String> {
-    let spec = &decode(service).unwrap_or_default()["spec"];
-    let mut addresses = vec![];
-
-    // A headless Service has the address "None".
-    for ip in list(&spec["clusterIPs"]).iter().chain([&spec["clusterIP"]]) {
-        if let Some(ip) = ip.as_str()
-            && !["", "None"].contains(&ip)
-        {
-            addresses.push(format!("address {ip}"));
-        }
-    }
-
-    // Port 0 means that no node port is allocated.
-    let node_ports = list(&spec["ports"]).iter().map(|port| &port["nodePort"]);
-    for port in node_ports.chain([&spec["healthCheckNodePort"]]) {
-        if let Some(port) = port.as_u64()
-            && port != 0
-        {
-            addresses.push(format!("node port {port}"));
-        }
-    }
-    addresses
 }

@@ -4,14 +4,18 @@ pub(crate) mod aftermath;
 pub(crate) mod claims;
 pub(crate) mod cluster;
 pub(crate) mod commits;
+pub(crate) mod differing;
 pub(crate) mod hazards;
+pub(crate) mod kept;
 pub(crate) mod planner;
 pub(crate) mod preview;
 pub(crate) mod revert;
 pub(crate) mod review;
 pub(crate) mod source;
 pub(crate) mod undelete;
+pub(crate) mod value;
 
+use crate::kubernetes::Layout;
 use crate::kubernetes::selection::Selection;
 use bytes::Bytes;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -21,7 +25,9 @@ use netsy_api::ids::{Position, Revision};
 use netsy_api::plan::PlannedWrite;
 use netsy_backup::{Moment, Values, Version};
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
+use value::{Live, Manner};
 
 /// What differs between a cluster and an earlier state.
 pub struct UndoPlan {
@@ -39,6 +45,9 @@ pub struct UndoPlan {
     pub(crate) cluster_id: u64,
     /// A key that the cluster last wrote before the earlier state, which has it differently.
     pub(crate) contradiction: Option<Box<[u8]>>,
+    pub layout: Layout,
+    /// Has the values that the steps' keys had when the plan was made.
+    live_values: File,
 }
 
 /// Why a key is not written.
@@ -52,6 +61,14 @@ pub enum Skip {
     AddressTaken { address: String, holder: Box<[u8]> },
     /// A claim, a volume, or an object that one of them needs. The step could cost a disk.
     HoldsVolume,
+    /// Kubernetes would delete an excluded object along with this one.
+    HoldsExcluded,
+    /// The object has a controller, which decides what becomes of it.
+    Controlled,
+    /// The object must leave, but its value is opaque, and may have finalizers.
+    HiddenFinalizers,
+    /// The Job may have finished and expired, and would run again.
+    MayHaveRun,
 }
 
 impl UndoPlan {
@@ -96,6 +113,9 @@ pub struct Step {
     pub mod_revision: Revision,
     /// `None` deletes the key.
     pub wanted: Option<Version>,
+    pub(crate) manner: Manner,
+    /// `None` for an absent key, and for the deletion of a key that is not Kubernetes'.
+    pub(crate) live: Option<Live>,
 }
 
 /// What a step does to its key.
@@ -118,6 +138,20 @@ impl Action {
 }
 
 impl Step {
+    pub(crate) fn new(key: &[u8], mod_revision: Revision, wanted: Option<Version>) -> Self {
+        Self { key: key.into(), mod_revision, wanted, manner: Manner::Verbatim, live: None }
+    }
+
+    /// As a plan lists it.
+    pub fn verb(&self) -> &'static str {
+        if self.is_replacement() { "replace" } else { self.action().name() }
+    }
+
+    /// Whether a newer object of the same name leaves before the step writes the earlier one.
+    pub fn is_replacement(&self) -> bool {
+        self.manner == Manner::Replace
+    }
+
     /// A step without a wanted version deletes its key. A mod revision of 0 means that the cluster lacks the key.
     pub fn action(&self) -> Action {
         match (self.wanted, self.mod_revision) {
@@ -127,7 +161,7 @@ impl Step {
         }
     }
 
-    /// `None` for a deletion. `values` must be those of the step's plan.
+    /// Writes the earlier value as it is. `None` for a deletion. `values` must be those of the step's plan.
     pub fn put(&self, values: &Values) -> io::Result<Option<PutRequest>> {
         let Some(wanted) = &self.wanted else { return Ok(None) };
         let key = Bytes::copy_from_slice(&self.key);
@@ -135,12 +169,17 @@ impl Step {
         Ok(Some(PutRequest { key, value, lease: wanted.lease.0, ..Default::default() }))
     }
 
+    /// The mod revision that the key must have when it is written.
+    pub(crate) fn guard(&self) -> i64 {
+        if self.is_replacement() { 0 } else { self.mod_revision.0 }
+    }
+
     /// Like [`transaction`](Self::transaction), as part of a single commit.
     pub fn planned_write(&self, put: Option<PutRequest>) -> PlannedWrite {
         let PutRequest { value, lease, .. } = put.unwrap_or_default();
         let key = Bytes::copy_from_slice(&self.key);
         let delete = self.wanted.is_none();
-        PlannedWrite { key, mod_revision: self.mod_revision.0, delete, value, lease }
+        PlannedWrite { key, mod_revision: self.guard(), delete, value, lease }
     }
 
     /// Writes the result of [`put`](Self::put), or deletes the key for `None`, unless the key has changed since the
@@ -151,7 +190,7 @@ impl Step {
             key: key.clone(),
             target: CompareTarget::Mod.into(),
             result: CompareResult::Equal.into(),
-            target_union: Some(TargetUnion::ModRevision(self.mod_revision.0)),
+            target_union: Some(TargetUnion::ModRevision(self.guard())),
             ..Compare::default()
         };
 

@@ -1,10 +1,13 @@
 //! Compares a running cluster's keys with an earlier state.
 
+use super::value::Live;
 use super::{Skip, Step, UndoPlan};
+use crate::kubernetes::Layout;
 use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::{LeaseId, Revision};
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::{Moment, State, Version};
+use netsy_backup::temporary::{TemporaryFile, in_temporary};
+use netsy_backup::{Moment, Result, State, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Builds an [`UndoPlan`]: [`compare`](Self::compare) every key, look up the [`leases`](Self::leases), then
@@ -17,11 +20,21 @@ pub(crate) struct Planner {
     /// The earlier state has these keys as they were before its point.
     older: BTreeSet<Box<[u8]>>,
     contradiction: Option<Box<[u8]>>,
+    layout: Layout,
+    live_values: TemporaryFile,
 }
 
 impl Planner {
-    pub(crate) fn new(earlier: State) -> Self {
-        Self { at: earlier.at, missing: earlier.keys, steps: vec![], older: BTreeSet::new(), contradiction: None }
+    pub(crate) fn new(earlier: State, layout: &Layout) -> Result<Self> {
+        Ok(Self {
+            at: earlier.at,
+            missing: earlier.keys,
+            steps: vec![],
+            older: BTreeSet::new(),
+            contradiction: None,
+            layout: layout.clone(),
+            live_values: TemporaryFile::new().map_err(in_temporary)?,
+        })
     }
 
     /// For an earlier state that has these keys as they were before its point.
@@ -31,7 +44,7 @@ impl Planner {
 
     /// Adds a step if a key of the cluster differs from the earlier state. Call this once for each of the cluster's
     /// keys within that state's prefix. The keys may be read at different revisions, since each step has its own guard.
-    pub(crate) fn compare(&mut self, current: &KeyValue) {
+    pub(crate) fn compare(&mut self, current: &KeyValue) -> Result<()> {
         let key = &current.key[..];
         let mod_revision = Revision(current.mod_revision);
         let wanted = self.missing.remove(key);
@@ -46,9 +59,18 @@ impl Planner {
 
         // If the earlier state lacks the key, `wanted` is `None` and the step deletes the key.
         let has_same_lease = wanted.is_some_and(|wanted| wanted.lease.0 == current.lease);
-        if !has_same_value || !has_same_lease {
-            self.steps.push(Step { key: key.into(), mod_revision, wanted });
+        if has_same_value && has_same_lease {
+            return Ok(());
         }
+
+        let mut step = Step::new(key, mod_revision, wanted);
+        if wanted.is_some() || self.layout.path(key).is_some() {
+            let offset = self.live_values.append(&current.value).map_err(in_temporary)?;
+            let create_revision = Revision(current.create_revision);
+            step.live = Some(Live { create_revision, offset, length: current.value.len() });
+        }
+        self.steps.push(step);
+        Ok(())
     }
 
     /// The leases that the steps would attach keys to.
@@ -60,10 +82,10 @@ impl Planner {
 
     /// `header` is that of the last response with keys. `ended` has the [`leases`](Self::leases) that the cluster
     /// lacks.
-    pub(crate) fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> UndoPlan {
-        let Self { at, missing, mut steps, contradiction, .. } = self;
+    pub(crate) fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> Result<UndoPlan> {
+        let Self { at, missing, mut steps, contradiction, layout, live_values, .. } = self;
         for (key, wanted) in missing {
-            steps.push(Step { key, mod_revision: Revision(0), wanted: Some(wanted) });
+            steps.push(Step::new(&key, Revision(0), Some(wanted)));
         }
         steps.sort_by(|a, b| a.key.cmp(&b.key));
 
@@ -77,6 +99,8 @@ impl Planner {
             cluster_revision,
             cluster_id,
             contradiction,
+            layout,
+            live_values: live_values.finish().map_err(in_temporary)?,
         };
 
         // A key that came back without its lease would never expire.
@@ -84,7 +108,7 @@ impl Planner {
             let has_ended_lease = step.wanted.is_some_and(|wanted| ended.contains(&wanted.lease));
             has_ended_lease.then_some(Skip::LeaseEnded)
         });
-        plan
+        Ok(plan)
     }
 }
 
@@ -114,15 +138,10 @@ mod tests {
             let term = Term(1);
             state.apply(&Row { position, index, term, time, revision, sub: 0, mutation }, b"");
         }
-        let mut planner = Planner::new(state);
+        let mut planner = Planner::new(state, &Layout::new(Layout::DEFAULT_PREFIX)).unwrap();
         for &(key, value, mod_revision, lease) in current {
-            planner.compare(&KeyValue {
-                key: key.into(),
-                value: value.into(),
-                mod_revision,
-                lease,
-                ..Default::default()
-            });
+            let current = KeyValue { key: key.into(), value: value.into(), mod_revision, lease, ..Default::default() };
+            planner.compare(&current).unwrap();
         }
         planner
     }
@@ -145,7 +164,7 @@ mod tests {
             &[("b", "1", 11, 0), ("c", "2", 12, 0), ("e", "1", 13, 0), ("f", "1", 7, 9), ("g", "1", 14, 0)],
         );
         assert_eq!(planner.leases(), BTreeSet::from([LeaseId(7), LeaseId(8)]));
-        let plan = planner.finish(&header(20), &BTreeSet::from([LeaseId(8)]));
+        let plan = planner.finish(&header(20), &BTreeSet::from([LeaseId(8)])).unwrap();
         let listed = |steps: &[Step]| steps.iter().map(|step| (step.key[0], step.action())).collect::<Vec<_>>();
         let expected = [(b'a', Action::Create), (b'b', Action::Update), (b'c', Action::Update), (b'g', Action::Delete)];
         assert_eq!(listed(&plan.steps), expected);
@@ -158,6 +177,7 @@ mod tests {
         let check = |current: Key, revision, cluster_id| {
             planner(&[("a", "1", 2, 0)], &[current])
                 .finish(&header(revision), &BTreeSet::new())
+                .unwrap()
                 .check_history(cluster_id)
         };
         assert_eq!(check(("a", "1", 2, 0), 10, "other"), Err(OtherHistory::OtherCluster));

@@ -1,7 +1,7 @@
 //! Plans a revert or an undelete without the cluster: the end of an [`Index`] stands in for its keys and leases.
 
 use super::cluster::{CurrentState, Planned};
-use super::revert::plan_revert;
+use super::revert::{Revert, plan_revert};
 use super::undelete::{Undelete, plan_undelete};
 use crate::deletions::Deletion;
 use crate::history::earlier::ValueSource;
@@ -16,7 +16,7 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{Error, Moment, Result, State, Values, Version};
 use netsy_runtime::progress::Progress;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::ops::ControlFlow;
 
@@ -24,8 +24,8 @@ impl Index {
     /// What `revert` would do to a cluster that has had no write since the index was read.
     pub fn preview_revert(&self, subject: &Subject, at: Moment, progress: &Progress) -> Result<Planned> {
         let view = View::new(self, &subject.layout, at.revision, progress)?;
-        let earlier = view.state(subject.outer_scopes().common_prefix(), at)?;
-        block_on(plan_revert(subject, earlier, self, &view))
+        let earlier = view.state(&subject.state_prefix(), at)?;
+        block_on(plan_revert(Revert { subject, only: None }, earlier, self, &view))
     }
 
     /// The same for `undelete --to`.
@@ -34,7 +34,9 @@ impl Index {
         let earlier = view.state(&subject.state_prefix(), at)?;
 
         let revived = &BTreeSet::new();
-        let request = Undelete { subject, deletions: None, losses: Some(&self.losses), is_current: true, revived };
+        let written = &BTreeMap::new();
+        let request =
+            Undelete { subject, deletions: None, losses: Some(&self.losses), is_current: true, revived, written };
         block_on(plan_undelete(&request, earlier, self, &view))
     }
 
@@ -57,8 +59,9 @@ impl Index {
         }
 
         let revived = &BTreeSet::new();
+        let written = &BTreeMap::new();
         let deletions = Some((deletions, &lost));
-        let request = Undelete { subject, deletions, losses: Some(&self.losses), is_current: true, revived };
+        let request = Undelete { subject, deletions, losses: Some(&self.losses), is_current: true, revived, written };
         block_on(plan_undelete(&request, earlier, self, &view)).map(Some)
     }
 

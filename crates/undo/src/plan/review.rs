@@ -3,8 +3,10 @@
 use super::claims::ExpectedClaim;
 use super::hazards::Warnings;
 use crate::deletions::Deletion;
-use crate::kubernetes::object::Owner;
+use crate::kubernetes::object::{Object, Owner};
 use crate::kubernetes::selection::Scope;
+use crate::kubernetes::workload::{WORKLOADS, Workload};
+use crate::kubernetes::{CLAIMS, REPLICA_SETS, SERVICES, VOLUMES};
 use netsy_api::ids::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Review {
     /// Keys that were created again since the earlier point. They are left.
     pub existing: Vec<Box<[u8]>>,
-    /// Events, IPAddresses, and Pods that a controller replaces.
+    /// The Kubernetes objects that the plan leaves, although a newer object with other content has their name.
+    pub superseded: BTreeSet<Box<[u8]>>,
+    /// The objects whose addresses, volumes or Pods cannot be checked, because a value is opaque.
+    pub unchecked: BTreeSet<Box<[u8]>>,
+    /// The workloads that must have Pods again, each with the number that were available.
+    pub workloads: BTreeMap<Box<[u8]>, u64>,
+    /// How many objects the plan leaves to their controllers without listing them, such as Pods and Events.
     pub transient: usize,
     /// Objects that already had a `deletionTimestamp`. Kubernetes would finish deleting them.
     pub being_deleted: BTreeSet<Box<[u8]>>,
@@ -28,8 +36,6 @@ pub struct Review {
     pub changed_later: BTreeSet<Box<[u8]>>,
     /// Selected keys that were created after the earlier point, and deleted too.
     pub created_later: BTreeSet<Box<[u8]>>,
-    /// Deleted objects that are not selected, and that objects of the plan owned.
-    pub owned_elsewhere: BTreeSet<Box<[u8]>>,
     /// The bursts that the plan undoes only in part.
     pub remainders: Vec<Remainder>,
     /// Helm releases of the plan whose status is encrypted.
@@ -38,14 +44,36 @@ pub struct Review {
     pub survivors: Vec<Box<[u8]>>,
     /// The selected claims that were lost or are in danger. Each is checked after the plan is written.
     pub claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
-    /// One of those claims is encrypted, which hides its volume.
-    pub has_encrypted_claims: bool,
     pub rescue: Rescue,
     /// The named keys and prefixes of a revert that match nothing, either now or at the earlier point.
     pub unmatched: Vec<Scope>,
     /// The same for its exclusions.
     pub unused_exclusions: Vec<Vec<u8>>,
     pub hazards: Warnings,
+}
+
+impl Review {
+    /// Notes what must hold in the end for an object that returns or is updated.
+    pub(crate) fn expect(&mut self, key: &[u8], resource: &str, earlier: &[u8]) {
+        let is_workload = WORKLOADS.contains(&resource);
+        if !is_workload && ![SERVICES, CLAIMS, VOLUMES].contains(&resource) {
+            return;
+        }
+
+        let Some(object) = Object::of(earlier) else {
+            // Nearly every ReplicaSet is a Deployment's.
+            if resource != REPLICA_SETS {
+                self.unchecked.insert(key.into());
+            }
+            return;
+        };
+
+        let follows_deployment = resource == REPLICA_SETS && object.controller().is_some();
+        if is_workload && !follows_deployment {
+            let available = Workload::of(resource, earlier).map_or(0, |workload| workload.available);
+            self.workloads.extend((available > 0).then(|| (key.into(), available)));
+        }
+    }
 }
 
 /// The rest of a burst, beside the subject's part.

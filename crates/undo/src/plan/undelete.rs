@@ -2,21 +2,27 @@
 
 use super::claims::ClaimReview;
 use super::cluster::{self, CurrentState, Planned};
+use super::differing::is_superseded;
 use super::planner::Planner;
 use super::review::Review;
+use super::value::Manner;
 use super::{Action, Skip, Step, UndoPlan, aftermath};
 use crate::deletions::Deletion;
-use crate::deletions::facts::{Facts, is_helm_release};
+use crate::deletions::facts::Facts;
 use crate::deletions::loss::{End, Losses};
 use crate::history::earlier::{LostKeys, ValueSource};
+use crate::kubernetes::controllers::is_transient;
+use crate::kubernetes::helm::Release;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::selection::{Scope, Selection, common_prefix_length};
 use crate::kubernetes::subject::Subject;
 use crate::kubernetes::volume::{RETAIN, Volume};
-use crate::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, KeyPath, PODS, VOLUMES, is_encrypted};
+use crate::kubernetes::workload::WORKLOADS;
+use crate::kubernetes::{CLAIMS, EVENTS, KeyPath, PODS, VOLUMES, has_kubernetes_prefix};
+use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{State, Values, Version};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
 /// What to undelete.
@@ -28,8 +34,10 @@ pub struct Undelete<'a> {
     pub losses: Option<&'a Losses>,
     /// The losses reach the cluster's present.
     pub is_current: bool,
-    /// The namespaces that this command has revived. Their controller may have changed them since.
+    /// The containers that this command has revived. Their controller may have changed them since.
     pub revived: &'a BTreeSet<Box<[u8]>>,
+    /// The keys that this command has written, each with the revision by which it did.
+    pub written: &'a BTreeMap<Box<[u8]>, Revision>,
 }
 
 /// `earlier` must have the keys below the subject's [`state_prefix`](Subject::state_prefix).
@@ -48,17 +56,17 @@ pub async fn plan_undelete<C: CurrentState>(
         true
     };
     let older = request.deletions.map(|(_, lost)| lost.older_keys()).unwrap_or_default();
-    let mut plan = cluster::compare(cluster, &read, Planner::new(earlier).with_older(older), observe).await?;
+    let planner = Planner::new(earlier, &request.subject.layout)?.with_older(older);
+    let mut plan = cluster::compare(cluster, &read, planner, observe).await?;
     undeleter.narrow(&mut plan);
 
-    // The earlier value of a claim names its volume, even if the claim needs no step.
     let mut puts = plan.wanted_puts();
-    puts.extend(undeleter.earlier_claims().map(|(_, version)| version.position));
+    puts.extend(undeleter.versions_to_review().map(|version| version.position));
     let until = request.deletions.map_or(plan.at.revision, |(_, lost)| lost.last_point());
     let values = source.values(&puts, until).await?;
 
     let (mut review, claims) = undeleter.finish(&mut plan, &values)?;
-    review.hazards = cluster::avoid_hazards(cluster, &mut plan, &values, &request.subject.layout).await?;
+    cluster::avoid_hazards(cluster, &mut plan, &values, &mut review).await?;
     claims.finish(&plan, request.losses, &mut review);
 
     if let Some(losses) = request.losses {
@@ -77,6 +85,10 @@ struct Undeleter<'a> {
     /// The earlier versions of the lost volumes that are not selected, unless a claim names them.
     spare_volumes: BTreeMap<Box<[u8]>, Version>,
     recreated: BTreeSet<Box<[u8]>>,
+    /// The steps that would overwrite the recreated objects. They are only compared.
+    overwrites: Vec<Step>,
+    /// The earlier versions of the subject's workloads, which may lose their Pods without being lost themselves.
+    workloads: BTreeMap<Box<[u8]>, Version>,
     /// The UIDs of the cluster's objects.
     uids: BTreeSet<String>,
     /// The cluster's namespaces and definitions.
@@ -97,6 +109,8 @@ impl<'a> Undeleter<'a> {
             selected: BTreeMap::new(),
             spare_volumes: BTreeMap::new(),
             recreated: BTreeSet::new(),
+            overwrites: vec![],
+            workloads: BTreeMap::new(),
             uids: BTreeSet::new(),
             containers: BTreeSet::new(),
             marked: BTreeSet::new(),
@@ -106,10 +120,22 @@ impl<'a> Undeleter<'a> {
         };
 
         let lost = request.deletions.map(|(_, lost)| lost);
+        let dependents = match (lost, request.losses) {
+            (None, Some(losses)) => losses.dependents(subject, earlier.at.revision),
+            _ => HashSet::new(),
+        };
+
         for (key, version) in &earlier.keys {
-            let is_lost = lost.is_none_or(|lost| lost.keys.contains_key(key));
+            if WORKLOADS.contains(&subject.layout.resource(key)) && subject.contains(key) {
+                undeleter.workloads.insert(key.clone(), *version);
+            }
+
+            let is_selected = match lost {
+                Some(lost) => lost.keys.contains_key(key),
+                None => subject.contains(key) || dependents.contains(&key[..]),
+            };
             let is_spare_volume = lost.is_some_and(|lost| lost.volumes.contains_key(key));
-            if is_lost && subject.contains(key) {
+            if is_selected {
                 undeleter.selected.insert(key.clone(), *version);
             } else if is_spare_volume && !subject.selection.excludes(key) {
                 undeleter.spare_volumes.insert(key.clone(), *version);
@@ -139,6 +165,16 @@ impl<'a> Undeleter<'a> {
         let layout = &self.request.subject.layout;
         let claims = self.selected.iter().filter(|(key, _)| layout.resource(key) == CLAIMS);
         claims.map(|(key, version)| (&key[..], *version))
+    }
+
+    fn surviving_workloads(&self) -> impl Iterator<Item = (&[u8], Version)> {
+        self.survivors.iter().filter_map(|key| Some((&key[..], *self.workloads.get(key)?)))
+    }
+
+    /// The versions whose values the review needs, although no step may write them.
+    fn versions_to_review(&self) -> impl Iterator<Item = Version> {
+        let expected = self.earlier_claims().chain(self.surviving_workloads()).map(|(_, version)| version);
+        expected.chain(self.overwrites.iter().filter_map(|step| step.wanted))
     }
 
     /// The cluster's keys that decide the plan and its warnings. A deletion needs only those near its own keys.
@@ -208,7 +244,10 @@ impl<'a> Undeleter<'a> {
         let subject = self.request.subject;
         let layout = &subject.layout;
         let key = &current.key[..];
-        if self.earlier_version(key).is_some_and(|earlier| earlier.create_revision.0 != current.create_revision) {
+        let is_own = self.request.written.get(key).is_some_and(|written| current.create_revision <= written.0);
+        let is_newer =
+            self.earlier_version(key).is_some_and(|earlier| earlier.create_revision.0 != current.create_revision);
+        if is_newer && !is_own {
             self.recreated.insert(key.into());
         }
 
@@ -243,7 +282,13 @@ impl<'a> Undeleter<'a> {
     }
 
     /// Narrows a revert's plan to the steps that undelete a key. Skipped steps are not written, but are reported.
-    fn narrow(&self, plan: &mut UndoPlan) {
+    fn narrow(&mut self, plan: &mut UndoPlan) {
+        let is_overwrite = |step: &mut Step| {
+            let is_recreated = self.recreated.contains(&step.key) && self.selected.contains_key(&step.key);
+            is_recreated && plan.layout.path(&step.key).is_some()
+        };
+        self.overwrites = plan.steps.extract_if(.., is_overwrite).collect();
+
         // Kubernetes' Events all have leases, and are too many to report singly. `finish` drops the unnamed Events.
         let subject = self.request.subject;
         let is_event = |step: &Step| subject.layout.resource(&step.key) == EVENTS;
@@ -301,7 +346,7 @@ impl<'a> Undeleter<'a> {
 
         let mut review = Review::default();
         let mut needed_containers = BTreeSet::<Vec<u8>>::new();
-        for step in std::mem::take(&mut plan.steps) {
+        for mut step in std::mem::take(&mut plan.steps) {
             // A step without a wanted version is a delete, which an undelete never makes.
             let Some(wanted) = step.wanted else { continue };
             let value = values.get(&wanted)?;
@@ -315,20 +360,24 @@ impl<'a> Undeleter<'a> {
                 continue;
             }
 
-            let is_kubernetes_value = object.is_some() || is_encrypted(&value);
+            let is_kubernetes_value = object.is_some() || has_kubernetes_prefix(&value);
             let path = if is_kubernetes_value { layout.path(&step.key) } else { None };
-            if path.is_some_and(|path| is_transient(path, object.as_ref())) && !subject.names(&step.key) {
+            if path.is_some_and(|path| is_transient(path, &value, object.as_ref())) && !subject.names(&step.key) {
                 review.transient += 1;
                 continue;
             }
 
+            review.expect(&step.key, layout.resource(&step.key), &value);
             if let Some(path) = path {
                 needed_containers.extend(layout.containers(path));
-                if object.is_none() && is_helm_release(path) {
+                if object.is_none() && Release::of_record(path).is_some() {
                     review.encrypted_releases.insert(step.key.clone());
                 }
             }
             if let Some(object) = object {
+                if path.is_some() {
+                    step.manner = Manner::Restore;
+                }
                 if object.is_being_deleted {
                     review.being_deleted.insert(step.key.clone());
                 }
@@ -336,6 +385,15 @@ impl<'a> Undeleter<'a> {
                 review.unknown_owners.extend(object.owners);
             }
             plan.steps.push(step);
+        }
+
+        for (key, version) in self.surviving_workloads() {
+            review.expect(key, layout.resource(key), &values.get(&version)?);
+        }
+        for step in &self.overwrites {
+            if is_superseded(plan, step, values)? {
+                review.superseded.insert(step.key.clone());
+            }
         }
 
         plan.retained = self.volumes_without_claims(plan, values)?;
@@ -398,12 +456,6 @@ impl<'a> Undeleter<'a> {
             }
         }
     }
-}
-
-/// Whether Kubernetes replaces the object, or does not need it. `object` is `None` if it is encrypted.
-pub(crate) fn is_transient(path: KeyPath<'_>, object: Option<&Object>) -> bool {
-    let is_controlled_pod = path.resource == PODS && object.is_some_and(|pod| pod.controller().is_some());
-    is_controlled_pod || [EVENTS, IP_ADDRESSES].contains(&path.resource)
 }
 
 /// `RESOURCE/` or `RESOURCE/NAMESPACE/`.

@@ -1,7 +1,9 @@
 //! Writes plans to a store in memory.
 
 use super::*;
-use crate::{ApplyError, Cluster, ClusterError, CurrentState, IfOutdated, Prepared, Written, commits, plan_revert};
+use crate::{
+    ApplyError, Cluster, ClusterError, CurrentState, IfOutdated, Prepared, Revert, Written, commits, plan_revert,
+};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
@@ -82,9 +84,10 @@ impl Memory {
             earlier.apply(row, b"");
         }
 
-        let Planned { plan, values, .. } = plan_revert(&everything(), earlier, &history.index(), self).await.unwrap();
+        let request = Revert { subject: &everything(), only: None };
+        let Planned { plan, values, .. } = plan_revert(request, earlier, &history.index(), self).await.unwrap();
         let commits = commits(&plan.steps, &values, &Layout::new(ROOT)).unwrap();
-        Prepared { plan, values, commits, is_atomic }
+        Prepared { plan, values, commits, is_atomic, stall_max: std::time::Duration::from_secs(120) }
     }
 
     async fn write(&self, prepared: &Prepared, if_outdated: IfOutdated) -> String {

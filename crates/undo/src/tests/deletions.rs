@@ -1,5 +1,6 @@
 use super::*;
 use crate::deletions::Revisions;
+use crate::kubernetes::controllers::AUTOMANAGED;
 
 const SHOP: &str = "namespaces/shop";
 
@@ -7,7 +8,11 @@ const SHOP: &str = "namespaces/shop";
 fn what_controllers_clean_up_is_no_deletion() {
     let mut history = History::default();
     history.create_all(&["deployments/shop/web", "events/shop/e", "pods/shop/bare"]);
-    history.create("jobs/shop/done", json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } }));
+    let finished = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
+    history.create("jobs/shop/done", json!({ "spec": { "ttlSecondsAfterFinished": 0 }, "status": finished }));
+    history.create("jobs/shop/migration", json!({ "status": finished }));
+    let api_service = "apiregistration.k8s.io/apiservices/v1.example.com";
+    history.create(api_service, json!({ "metadata": { "labels": { AUTOMANAGED: "true" } } }));
     history.put("pods/shop/secret", "k8s:enc:aescbc:v1:key:x".into());
     for (key, controller) in [
         ("replicasets/shop/old", "deployments/shop/web"),
@@ -27,12 +32,15 @@ fn what_controllers_clean_up_is_no_deletion() {
         "configmaps/shop/of-job",
         "pods/shop/secret",
         "events/shop/e",
+        api_service,
     ] {
         history.delete(key);
         assert!(history.deletions().is_empty(), "{key}");
     }
 
-    for (number, key) in ["persistentvolumeclaims/shop/data", "pods/shop/bare"].into_iter().enumerate() {
+    for (number, key) in
+        ["persistentvolumeclaims/shop/data", "pods/shop/bare", "jobs/shop/migration"].into_iter().enumerate()
+    {
         history.pause(6);
         history.delete(key);
         assert_eq!(history.deletions()[number].scope, Scope::Key(format!("{ROOT}{key}").into()));
@@ -57,6 +65,22 @@ fn a_deletion_keeps_its_name_while_kubernetes_goes_on_deleting() {
     assert_eq!((own.revisions, own.count, own.is_terminating), (early.revisions, 3, false));
     assert_eq!(keys_of(&history.undo(&early).plan), ["configmaps/shop/a", "configmaps/shop/b", SHOP]);
     assert_eq!(keys_of(&history.undo(other).plan), ["secrets/other/s"]);
+}
+
+#[test]
+fn a_request_that_deletes_several_keys_is_a_deletion_of_its_own() {
+    let mut history = History::default();
+    let keys = ["a", "b", "c", "d", "e", "f"].map(|name| format!("configmaps/shop/{name}"));
+    let keys = keys.each_ref().map(String::as_str);
+    history.create_all(&keys);
+    history.delete(keys[0]);
+    history.delete_at_once(&keys[1..4]);
+    history.delete(keys[4]);
+    history.delete(keys[5]);
+
+    let plans: Vec<Planned> = history.deletions().iter().map(|deletion| history.undo(deletion)).collect();
+    let written: Vec<Vec<&str>> = plans.iter().map(|planned| keys_of(&planned.plan)).collect();
+    assert_eq!(written, [&keys[..1], &keys[1..4], &keys[4..]]);
 }
 
 #[test]

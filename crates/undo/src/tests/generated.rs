@@ -114,8 +114,9 @@ impl Cluster {
     }
 }
 
-/// Controllers rewrite the status, and which version of it returns does not matter.
+/// Controllers rewrite the status, and which version of it returns does not matter. A CronJob returns as new.
 fn without_status(mut object: Value) -> Value {
+    object["metadata"].as_object_mut().unwrap().shift_remove("creationTimestamp");
     object.as_object_mut().unwrap().shift_remove("status");
     object
 }

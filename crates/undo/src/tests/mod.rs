@@ -3,6 +3,8 @@
 mod apply;
 mod deletions;
 mod generated;
+mod objects;
+mod ownership;
 mod reverts;
 mod volumes;
 
@@ -34,7 +36,7 @@ struct History {
 
 impl History {
     fn revision(&self) -> Revision {
-        Revision(self.rows.len() as i64 + 1)
+        self.rows.last().map_or(Revision(1), |row| row.revision)
     }
 
     fn pause(&mut self, seconds: i64) {
@@ -108,6 +110,17 @@ impl History {
         self.append(Mutation::Delete { key: format!("{ROOT}{key}").into() });
     }
 
+    /// Deletes the keys in one revision.
+    fn delete_at_once(&mut self, keys: &[&str]) {
+        let revision = Revision(self.revision().0 + 1);
+        for (sub, key) in (0..).zip(keys) {
+            self.delete(key);
+            let row = self.rows.last_mut().unwrap();
+            row.revision = revision;
+            row.sub = sub;
+        }
+    }
+
     fn index(&self) -> Index {
         let everything = everything();
         let mut builder = Builder::new(&everything).unwrap();
@@ -127,6 +140,11 @@ impl History {
         let index = self.index();
         let subject = Subject::of_scope(&listed.scope, Layout::new(ROOT));
         plan(&index, &subject, &index.losses.deletions_in(&subject, listed.revisions))
+    }
+
+    fn revert(&self, subject: &Subject, to: Revision) -> Planned {
+        let at = Moment { revision: to, time: UnixMillis(0) };
+        self.index().preview_revert(subject, at, &Progress::default()).unwrap()
     }
 
     /// Plans an undelete with only a selection.
@@ -159,6 +177,10 @@ fn namespaces(names: &[&str]) -> Subject {
     Subject { namespaces, ..Subject::new(Selection::default(), Layout::new(ROOT)) }
 }
 
+fn named(key: &str) -> Subject {
+    Subject::of_scope(&Scope::Key(format!("{ROOT}{key}").into()), Layout::new(ROOT))
+}
+
 fn short(key: &[u8]) -> &str {
     std::str::from_utf8(key).unwrap().strip_prefix(ROOT).unwrap()
 }
@@ -167,11 +189,18 @@ fn keys_of(plan: &UndoPlan) -> Vec<&str> {
     plan.steps.iter().map(|step| short(&step.key)).collect()
 }
 
+/// Each step as `VERB KEY`.
+fn listed(plan: &UndoPlan) -> Vec<String> {
+    plan.steps.iter().map(|step| format!("{} {}", step.verb(), short(&step.key))).collect()
+}
+
 /// The values that the plan writes, in the form of [`History::put`].
 fn writes(planned: &Planned) -> BTreeMap<String, Value> {
     let mut writes = BTreeMap::new();
     for step in &planned.plan.steps {
-        let text = String::from_utf8(planned.values.get(&step.wanted.unwrap()).unwrap()).unwrap();
+        let live = planned.plan.live_value(step).unwrap();
+        let Some(value) = planned.plan.new_value(step, &planned.values, live.as_deref()).unwrap() else { continue };
+        let text = String::from_utf8(value).unwrap();
         writes.insert(short(&step.key).to_owned(), serde_json::from_str(&text).unwrap_or(Value::String(text)));
     }
     writes

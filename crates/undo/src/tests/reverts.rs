@@ -2,11 +2,6 @@ use super::volumes::{CLAIM, VOLUME, bind};
 use super::*;
 use crate::plan::Skip;
 
-fn revert(history: &History, subject: &Subject, to: Revision) -> Planned {
-    let at = Moment { revision: to, time: UnixMillis(0) };
-    history.index().preview_revert(subject, at, &Progress::default()).unwrap()
-}
-
 fn kept(plan: &UndoPlan) -> Vec<&str> {
     plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).map(|(step, _)| short(&step.key)).collect()
 }
@@ -24,7 +19,7 @@ fn a_revert_keeps_newer_claims_with_their_volumes_owners_and_namespaces() {
     history.patch(CLAIM, json!({ "metadata": { "ownerReferences": [{ "uid": "statefulsets/shop/pg" }] } }));
     history.delete("configmaps/other/old");
 
-    let planned = revert(&history, &everything(), point);
+    let planned = history.revert(&everything(), point);
     assert_eq!(keys_of(&planned.plan), ["configmaps/other/old", "configmaps/shop/new"]);
     assert_eq!(
         kept(&planned.plan),
@@ -33,11 +28,11 @@ fn a_revert_keeps_newer_claims_with_their_volumes_owners_and_namespaces() {
     assert_eq!(planned.review.transient, 2);
 
     let sets = Subject::of_scope(&Scope::Prefix(format!("{ROOT}statefulsets/").into()), Layout::new(ROOT));
-    assert_eq!(kept(&revert(&history, &sets, point).plan), ["statefulsets/shop/pg"]);
+    assert_eq!(kept(&history.revert(&sets, point).plan), ["statefulsets/shop/pg"]);
 
     for key in [CLAIM, "pods/shop/pg-0"] {
         let named = Subject::of_scope(&Scope::Key(format!("{ROOT}{key}").into()), Layout::new(ROOT));
-        assert_eq!(keys_of(&revert(&history, &named, point).plan), [key]);
+        assert_eq!(keys_of(&history.revert(&named, point).plan), [key]);
     }
 }
 
@@ -47,9 +42,39 @@ fn a_revert_revives_a_claim_but_never_unbinds_one() {
     history.create_all(&[CLAIM]);
     let unbound = history.revision();
     history.patch(CLAIM, json!({ "spec": { "volumeName": "disk" } }));
-    assert_eq!(kept(&revert(&history, &everything(), unbound).plan), [CLAIM]);
+    assert_eq!(kept(&history.revert(&everything(), unbound).plan), [CLAIM]);
 
     let bound = history.revision();
     history.mark(CLAIM);
-    assert_eq!(keys_of(&revert(&history, &everything(), bound).plan), [CLAIM]);
+    assert_eq!(keys_of(&history.revert(&everything(), bound).plan), [CLAIM]);
+}
+
+#[test]
+fn a_revert_keeps_a_claim_through_owners_that_it_does_not_select() {
+    let mut history = History::default();
+    history.create_all(&["configmaps/shop/old"]);
+    let point = history.revision();
+    history.create_all(&["example.com/dbs/shop/db"]);
+    history.create_controlled("statefulsets/shop/pg", "example.com/dbs/shop/db");
+    history.create_controlled(CLAIM, "statefulsets/shop/pg");
+
+    let dbs = Subject::of_scope(&Scope::Prefix(format!("{ROOT}example.com/").into()), Layout::new(ROOT));
+    let plan = history.revert(&dbs, point).plan;
+    assert_eq!((keys_of(&plan), kept(&plan)), (vec![], vec!["example.com/dbs/shop/db"]));
+}
+
+#[test]
+fn a_revert_keeps_the_namespace_of_an_excluded_object() {
+    let mut history = History::default();
+    history.create_all(&["configmaps/other/old"]);
+    let point = history.revision();
+    history.create_all(&["namespaces/shop", "secrets/shop/wanted", "configmaps/shop/new"]);
+
+    let mut subject = namespaces(&["shop"]);
+    assert!(keys_of(&history.revert(&subject, point).plan).contains(&"namespaces/shop"));
+
+    subject.selection.excluded.push(format!("{ROOT}secrets/").into());
+    let plan = history.revert(&subject, point).plan;
+    assert_eq!(listed(&plan), ["delete configmaps/shop/new"]);
+    assert!(matches!(&plan.skipped[..], [(step, Skip::HoldsExcluded)] if short(&step.key) == "namespaces/shop"));
 }

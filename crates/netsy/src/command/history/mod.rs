@@ -3,7 +3,8 @@
 pub(crate) mod deleted;
 pub mod diff;
 pub mod get;
-mod value_view;
+mod namespace;
+pub(crate) mod value_view;
 pub(crate) mod yaml;
 
 use super::backup::freshness;
@@ -22,7 +23,7 @@ use netsy_backup::{Point, Range, Timeline, utc};
 use netsy_undo::{KeyChange, Subject};
 use serde_json::json;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
 
 #[derive(Args)]
@@ -63,10 +64,11 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
     output::unless_closed(progress::run(async |progress| {
         let timeline = source.open(progress).await?;
         let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
+        let commands = source.commands(&timeline, &args.subject.etcd_prefix);
         let (listed, ranges) = if args.deleted {
-            list_deletions(args, &timeline, &subject).await?
+            list_deletions(args, &timeline, &subject, &commands).await?
         } else {
-            list_changes(args, &timeline, &subject).await?
+            list_changes(args, &timeline, &subject, &commands).await?
         };
 
         if listed == 0 {
@@ -92,15 +94,34 @@ async fn list_changes(
     args: &HistoryArgs,
     timeline: &Timeline,
     subject: &Subject,
+    commands: &Commands,
 ) -> anyhow::Result<(usize, Vec<Range>)> {
+    // Scripts read one line for each change, so they get only the last command, and on standard error.
+    let lists_commands = args.json || io::stdout().is_terminal();
+    let mut unlisted = None;
     let mut changes = 0;
     let print = |change: &KeyChange<'_>| -> io::Result<()> {
         changes += 1;
-        let line = line(change, args, subject.only_key().is_none())?;
+        let mut command = change.inverse().and_then(|inverse| commands.inverse(change.key, inverse));
+        if !lists_commands && let Some(command) = command.take() {
+            unlisted = Some((change.row.revision, command));
+        }
+
+        let line = if args.json {
+            json_line(change, args, command)
+        } else {
+            let command = command.map(|command| format!("\n    undo: {command}")).unwrap_or_default();
+            line(change, args, subject.only_key().is_none())? + &command
+        };
         progress::clear();
         writeln!(io::stdout(), "{line}")
     };
     let ranges = netsy_undo::changes(timeline, subject, args.since, print).await?;
+
+    if let Some((revision, command)) = unlisted {
+        progress::clear();
+        logs::on_stderr(&format!("to undo the change of revision {revision}: {command}"));
+    }
     Ok((changes, ranges))
 }
 
@@ -108,47 +129,51 @@ async fn list_deletions(
     args: &HistoryArgs,
     timeline: &Timeline,
     subject: &Subject,
+    commands: &Commands,
 ) -> anyhow::Result<(usize, Vec<Range>)> {
     let limit = args.limit.map(NonZeroUsize::get);
     let (deletions, range) = deleted::find(timeline, subject, args.since, limit).await?;
 
-    let commands = Commands::new(&args.source, &args.subject.etcd_prefix);
     progress::clear();
     for deletion in &deletions {
-        writeln!(io::stdout(), "{}", deleted::entry(deletion, &subject.layout, &commands, args.json))?;
+        writeln!(io::stdout(), "{}", deleted::entry(deletion, &subject.layout, commands, args.json))?;
     }
     Ok((deletions.len(), vec![range]))
+}
+
+/// The key after the change. A delete has version 0.
+fn key_value(change: &KeyChange<'_>) -> KeyValue {
+    let kv = KeyValue { key: change.key.to_vec().into(), mod_revision: change.row.revision.0, ..KeyValue::default() };
+    let Mutation::Put { value, create_revision, version, lease, .. } = &change.row.mutation else { return kv };
+    KeyValue { value: value.clone(), create_revision: create_revision.0, version: *version, lease: lease.0, ..kv }
+}
+
+fn json_line(change: &KeyChange<'_>, args: &HistoryArgs, command: Option<String>) -> String {
+    let kv = key_value(change);
+    let mut object = json!({
+        "revision": kv.mod_revision,
+        "time": utc(change.row.time),
+        "type": if kv.version > 0 { "PUT" } else { "DELETE" },
+        "kv": args.view.json(&kv),
+        "command": command,
+    });
+    if let Some(lease) = change.ended_lease {
+        object["ended_lease"] = lease.0.into();
+    }
+    if let Some((kind, name)) = output::writer(change.writer) {
+        object["writer"] = name.into();
+        object["writer_kind"] = kind.into();
+    }
+    printable::line(&object.to_string()).into_owned()
 }
 
 fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::Result<String> {
     let key = change.key;
     let revision = change.row.revision.0;
     let time = utc(change.row.time);
-    let mut kv = KeyValue { key: key.to_vec().into(), mod_revision: revision, ..KeyValue::default() };
-    if let Mutation::Put { value, create_revision, version, lease, .. } = &change.row.mutation {
-        kv = KeyValue {
-            value: value.clone(),
-            create_revision: create_revision.0,
-            version: *version,
-            lease: lease.0,
-            ..kv
-        };
-    }
+    let kv = key_value(change);
     let is_put = kv.version > 0;
     let ended_lease = change.ended_lease.map(|lease| lease.0);
-
-    if args.json {
-        let kind = if is_put { "PUT" } else { "DELETE" };
-        let mut object = json!({ "revision": revision, "time": time, "type": kind, "kv": args.view.json(&kv) });
-        if let Some(lease) = ended_lease {
-            object["ended_lease"] = lease.into();
-        }
-        if let Some((kind, name)) = output::writer(change.writer) {
-            object["writer"] = name.into();
-            object["writer_kind"] = kind.into();
-        }
-        return Ok(printable::line(&object.to_string()).into_owned());
-    }
 
     let name = if has_many_keys { format!("  {}", output::text(key)) } else { String::new() };
     let cause = output::cause(change.writer, ended_lease).map(|cause| format!("  {cause}")).unwrap_or_default();

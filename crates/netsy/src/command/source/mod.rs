@@ -21,6 +21,7 @@ use netsy_node::ClusterCache;
 use netsy_objects::layout;
 use netsy_runtime::progress::Progress;
 use netsy_undo::Scope;
+use shell::Commands;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
@@ -103,6 +104,19 @@ impl Source<'_> {
             );
         }
         Ok(timeline)
+    }
+
+    /// Writes commands for the node that the operator has named, or else for the nodes that the bucket names.
+    pub fn commands(&self, timeline: &Timeline, etcd_prefix: &str) -> Commands {
+        let node = &self.args.node;
+        let registered = node.for_urls(timeline.client_urls());
+        let keeps_node = self.knows_node() || timeline.client_urls().is_empty();
+        Commands::for_node(self.args, if keeps_node { node } else { &registered }, etcd_prefix)
+    }
+
+    /// Whether the operator has named a node, or the default endpoint has named this bucket.
+    pub fn knows_node(&self) -> bool {
+        self.is_from_node || self.args.node.has_endpoints()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Writes a command for the operator to copy. It is printable ASCII, whatever the keys are.
 
+use crate::command::node_client::NodeArgs;
 use crate::command::source::SourceArgs;
 use netsy_api::ids::Revision;
-use netsy_undo::{Layout, Revisions, Scope, Subject};
+use netsy_undo::{Inverse, Layout, Revisions, Scope, Subject};
 
 /// One word for a shell. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
 fn quoted(word: &[u8]) -> String {
@@ -30,6 +31,12 @@ fn flag(name: &str, value: &[u8]) -> String {
     format!("{name}={}", quoted(value))
 }
 
+/// A kubectl command for the object that has this key.
+pub fn kubectl(verb: &str, key: &[u8], layout: &Layout) -> String {
+    let arguments: Vec<String> = layout.kubectl_arguments(key).iter().map(|word| quoted(word.as_bytes())).collect();
+    format!("kubectl {verb} {}", arguments.join(" "))
+}
+
 /// Writes commands for one cluster. Each is `None` if its scope has a zero byte, which no argument can have.
 pub struct Commands {
     /// The flags that name the same bucket and nodes. They have no password.
@@ -39,7 +46,11 @@ pub struct Commands {
 
 impl Commands {
     pub fn new(source: &SourceArgs, etcd_prefix: &str) -> Self {
-        let node = source.node.as_options();
+        Self::for_node(source, &source.node, etcd_prefix)
+    }
+
+    pub(super) fn for_node(source: &SourceArgs, node: &NodeArgs, etcd_prefix: &str) -> Self {
+        let node = node.as_options();
         let source_flags = match source.given_flag() {
             Some((name, value)) => format!("{} {node}", flag(name, value.as_encoded_bytes())),
             None => node,
@@ -58,6 +69,52 @@ impl Commands {
     /// Undoes the scope's part of a deletion.
     pub fn undo(&self, scope: &Scope, revisions: Revisions) -> Option<String> {
         self.command(&format!("undelete --range={revisions}"), scope, self.select_with_objects(scope))
+    }
+
+    /// Undoes one change of a key.
+    pub fn inverse(&self, key: &[u8], inverse: Inverse) -> Option<String> {
+        let scope = Scope::Key(key.to_vec());
+        match inverse {
+            Inverse::Revert(to) => self.revert(&scope, to),
+            Inverse::Undelete(to) => self.undelete(&scope, to),
+        }
+    }
+
+    /// Reverts what the subject's keys went through after one revision and up to another.
+    pub fn revert_between(&self, subject: &Subject, to: Revision, until: Revision) -> Option<String> {
+        let mut flags = vec![];
+        let mut names = vec![];
+        for scope in &subject.selection.scopes {
+            match scope {
+                Scope::Prefix(prefix) => flags.push(flag("--prefix", prefix)),
+                Scope::Key(key) => names.push(quoted(key)),
+            }
+        }
+        flags.extend(subject.selection.excluded.iter().map(|prefix| flag("--exclude", prefix)));
+        flags.extend(subject.releases.first().map(|release| flag("--namespace", release.namespace.as_bytes())));
+        flags.extend(subject.releases.iter().map(|release| flag("--release", release.name.as_bytes())));
+
+        // Beside anything else, `--namespace` only says where that is.
+        let has_only_namespaces = flags.is_empty() && names.is_empty() && subject.crds.is_empty();
+        for name in &subject.namespaces {
+            if has_only_namespaces {
+                flags.push(flag("--namespace", name.as_bytes()));
+            } else {
+                names.push(quoted(format!("namespace/{name}").as_bytes()));
+            }
+        }
+        names.extend(subject.crds.iter().map(|name| quoted(format!("crd/{name}").as_bytes())));
+
+        if !names.is_empty() {
+            flags.push(format!("-- {}", names.join(" ")));
+        }
+        self.command(&format!("revert --to={to} --until={until}"), subject.named_scopes().first()?, flags.join(" "))
+    }
+
+    /// Prints a Kubernetes object as it was at a revision.
+    pub fn get_manifest(&self, key: &[u8], at: Revision) -> Option<String> {
+        let scope = Scope::Key(key.to_vec());
+        self.command(&format!("get --at={at} -o yaml"), &scope, select(&scope))
     }
 
     /// The key of a namespace or CRD also selects its objects.

@@ -24,6 +24,10 @@ impl SubjectArgs {
         !self.namespace.is_empty()
     }
 
+    pub fn namespaces(&self) -> &[String] {
+        &self.namespace
+    }
+
     /// The subject, with each `KIND/NAME` replaced by its key. Without a namespace, a key that is spelled that way comes first.
     pub async fn resolve(&self, timeline: &Timeline, selection: Selection) -> anyhow::Result<Subject> {
         let layout = Layout::new(&self.etcd_prefix);
@@ -97,5 +101,6 @@ pub fn name(subject: &Subject) -> String {
     });
     let namespaces = subject.namespaces.iter().map(|name| format!("the namespace {}", text(name.as_bytes())));
     let crds = subject.crds.iter().map(|name| format!("the definition {}", text(name.as_bytes())));
-    scopes.chain(namespaces).chain(crds).collect::<Vec<_>>().join(", ")
+    let releases = subject.releases.iter().map(|own| format!("the Helm release {}", text(own.name.as_bytes())));
+    scopes.chain(namespaces).chain(crds).chain(releases).collect::<Vec<_>>().join(", ")
 }

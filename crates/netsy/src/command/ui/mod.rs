@@ -8,13 +8,12 @@ mod window;
 use super::backup::freshness;
 use super::progress;
 use super::secrets::Secrets;
-use super::source::shell::Commands;
-use super::source::{SourceArgs, point};
+use super::source::{Source, SourceArgs, point};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use netsy_backup::{Point, Timeline};
+use netsy_backup::{Point, Timeline, now};
 use netsy_undo::{Layout, Scope, Subject};
 use routes::History;
 use server::{Phase, Reload, Site};
@@ -64,7 +63,7 @@ pub fn run(args: &UiArgs) -> anyhow::Result<()> {
         let mut window = Window::Newest;
         loop {
             let mut shown = None;
-            let phase = match load(opened, args, window).await {
+            let phase = match load(opened, &source, args, window).await {
                 Ok(history) => {
                     window = Window::From(history.start);
                     shown = Some(history.start);
@@ -99,8 +98,14 @@ fn new_token() -> anyhow::Result<String> {
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }
 
-async fn load(opened: anyhow::Result<Timeline>, args: &UiArgs, window: Window) -> anyhow::Result<History> {
+async fn load(
+    opened: anyhow::Result<Timeline>,
+    source: &Source<'_>,
+    args: &UiArgs,
+    window: Window,
+) -> anyhow::Result<History> {
     let timeline = opened?;
+    let read_at = now();
     let everything = Subject::of_scope(&Scope::Prefix(vec![]), Layout::new(&args.etcd_prefix));
     let Indexed { index, start, has_older } = window.read(&timeline, &everything, args.since).await?;
 
@@ -112,17 +117,22 @@ async fn load(opened: anyhow::Result<Timeline>, args: &UiArgs, window: Window) -
         warnings.push(format!("the history has a gap, so this page omits {range}: read that with `netsy history`"));
     }
     warnings.extend(freshness::warning(&timeline, index.range.last));
+    if !source.knows_node() && timeline.client_urls().is_empty() {
+        let remedy = "start netsy ui with --endpoints for another";
+        warnings.push(format!("{} names no node, so the commands use the default endpoint: {remedy}", index.name));
+    }
 
     Ok(History {
         deletions: index.losses.deletions(&everything),
         index,
         start,
         has_older,
+        read_at,
         cluster: timeline.cluster_id().to_owned(),
         warnings,
         secrets: args.secrets,
         layout: everything.layout,
-        commands: Commands::new(&args.source, &args.etcd_prefix),
+        commands: source.commands(&timeline, &args.etcd_prefix),
         last_plan: std::sync::Mutex::new(None),
     })
 }

@@ -9,12 +9,13 @@ use crate::command::secrets::Secrets;
 use crate::command::source::shell::Commands;
 use crate::command::undo::report;
 use anyhow::{Context, bail};
-use netsy_api::ids::Revision;
+use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::printable::escaped;
 use netsy_backup::{Moment, utc};
 use netsy_runtime::progress::Progress;
 use netsy_undo::{
-    Action, Deletion, Difference, Index, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection, Subject,
+    Action, Deletion, Difference, Index, Inverse, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection,
+    Subject,
 };
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -58,6 +59,8 @@ pub struct History {
     /// The revision of the snapshot at which the index begins.
     pub start: Revision,
     pub has_older: bool,
+    /// The index lacks what was uploaded later.
+    pub read_at: UnixMillis,
     /// Oldest first.
     pub deletions: Vec<Deletion>,
     pub cluster: String,
@@ -77,6 +80,7 @@ impl History {
             "bucket": self.index.name,
             "first": moment(self.index.range.first),
             "last": moment(self.index.range.last),
+            "read_at": utc(self.read_at),
             "has_older": self.has_older,
             "warnings": self.warnings,
         })
@@ -113,12 +117,13 @@ impl History {
 
     /// The first page of the keys that have every word of `text`.
     pub fn search(&self, query: &Query) -> anyhow::Result<Value> {
-        let words: Vec<&[u8]> = query.bytes("text").split(u8::is_ascii_whitespace).collect();
-        let mut found = self.index.search(&words);
+        let mut found = self.index.search(query.bytes("text"));
         let mut rows = vec![];
         for key in found.by_ref().take(ROWS_PER_PAGE) {
-            let (key, exists) = key?;
-            rows.push(json!({ "id": query::encode(key), "text": shown(key), "exists": exists }));
+            let (key, newest) = key?;
+            let exists = newest.is_put();
+            let undo = if exists { None } else { self.index.inverse(&newest)?.map(undo) };
+            rows.push(json!({ "id": query::encode(key), "text": shown(key), "exists": exists, "undo": undo }));
         }
         Ok(json!({ "rows": rows, "has_more": found.next().is_some() }))
     }
@@ -231,6 +236,8 @@ impl History {
         let lease = (record.lease.0 != 0).then(|| format!("{:016x}", record.lease.0));
         let ended_lease = (!record.is_put() && record.lease.0 != 0).then_some(record.lease.0);
         let cause = output::cause(&self.index.writer(record)?, ended_lease);
+        let is_terminating = object.is_some_and(|object| object.is_being_deleted);
+        let point = if record.is_put() && !is_terminating { self.index.point_with(record)? } else { None };
 
         Ok(json!({
             "revision": record.revision.to_string(),
@@ -244,6 +251,8 @@ impl History {
             "is_encrypted": netsy_undo::is_encrypted(&value),
             "is_hidden": self.secrets.hides(key, &value),
             "differences": differences,
+            "undo": self.index.inverse(record)?.map(undo),
+            "revert": point.map(Inverse::Revert).map(undo),
             "more_differences": found.len().saturating_sub(DIFFERENCES_MAX),
         }))
     }
@@ -309,7 +318,7 @@ impl History {
 
 fn plan_page(preview: &Preview, layout: &Layout, commands: &Commands, offset: usize) -> Value {
     let Preview { planned: Planned { plan, review, .. }, command } = preview;
-    let steps = plan.steps.iter().map(|step| (step.action().name(), &step.key, None));
+    let steps = plan.steps.iter().map(|step| (step.verb(), &step.key, None));
     let skipped = plan.skipped.iter().map(|(step, skip)| ("skip", &step.key, Some(report::reason(skip))));
     let existing = review.existing.iter().map(|key| ("leave", key, Some("it exists again".to_owned())));
     let mut rows: Vec<Value> = vec![];
@@ -354,6 +363,15 @@ fn until(query: &Query) -> anyhow::Result<Revision> {
 
 fn moment(moment: Moment) -> Value {
     json!({ "revision": moment.revision.to_string(), "time": utc(moment.time) })
+}
+
+/// The parameters of its plan.
+fn undo(inverse: Inverse) -> Value {
+    let (command, at) = match inverse {
+        Inverse::Revert(at) => ("revert", at),
+        Inverse::Undelete(at) => ("undelete", at),
+    };
+    json!({ "command": command, "at": at.to_string() })
 }
 
 /// Control characters and invalid UTF-8 become escapes, so that no key can look like another by hiding a part.

@@ -163,6 +163,10 @@ async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
         return Ok(json_reply(StatusCode::OK, &json!({})));
     }
 
+    // Another tab may have asked for the bucket to be read again.
+    let mut phase = site.phase.subscribe();
+    drop(phase.wait_for(|phase| !matches!(phase, Phase::Loading)).await);
+
     let permits = if path == "/api/plan" { site.plans.clone() } else { site.queries.clone() };
     let uri = request.uri.clone();
     // The task keeps the permit, because it outlives a request that the browser abandons.

@@ -2,29 +2,38 @@
 
 mod connection;
 pub mod identity;
+mod listing;
 mod read;
+mod recovery;
 pub(crate) mod report;
 pub mod revert;
 pub mod undelete;
 
+use super::history::value_view::ChangeViewArgs;
 use super::output::text;
 use super::progress;
+use super::source::shell::Commands;
 use super::source::subject::SubjectArgs;
 use super::source::{Source, SourceArgs};
+use crate::config::values;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use connection::Connection;
 use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
-use netsy_undo::{IfOutdated, Layout, Planned, Prepared, Review, Scope, Selection, UndoPlan, Written};
+use netsy_undo::{IfOutdated, Planned, Prepared, Release, Review, Scope, Selection, Subject, UndoPlan, Written};
 use std::ffi::OsString;
 use std::io::Write;
+use std::time::Duration;
 
 #[derive(Args)]
 pub struct UndoArgs {
     #[command(flatten)]
     pub subject: SubjectArgs,
+    /// A Helm release with its objects, in the namespace that --namespace names or else in `default`. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    release: Vec<String>,
     /// Leave the keys that start with this. Can be repeated.
     #[arg(long, value_name = "PREFIX")]
     exclude: Vec<OsString>,
@@ -34,6 +43,9 @@ pub struct UndoArgs {
     /// Only print the plan.
     #[arg(long, conflicts_with = "yes")]
     pub dry_run: bool,
+    /// Fail once Kubernetes has gone this long without finishing a deletion or starting a Pod that the plan needs.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = values::duration)]
+    wait: Duration,
     /// Accept the bucket or backup of another cluster, such as the one that this cluster was restored from.
     #[arg(long)]
     pub allow_other_cluster: bool,
@@ -41,6 +53,8 @@ pub struct UndoArgs {
     /// unencrypted although every live value of their resource is encrypted now.
     #[arg(long)]
     allow_retired_key: bool,
+    #[command(flatten)]
+    view: ChangeViewArgs,
     #[command(flatten)]
     pub source: SourceArgs,
 }
@@ -69,6 +83,37 @@ impl UndoArgs {
         }
         let scopes = keys.iter().map(bytes).map(Scope::Key).chain(prefixes.iter().map(bytes).map(Scope::Prefix));
         Ok(Selection { scopes: scopes.collect(), excluded: self.exclude.iter().map(bytes).collect() })
+    }
+
+    /// The selection with the namespaces and releases. Beside a release, `--namespace` only says where it is.
+    pub async fn resolve(&self, timeline: &Timeline, selection: Selection) -> anyhow::Result<Subject> {
+        let mut subject = self.subject.resolve(timeline, selection).await?;
+        if self.release.is_empty() {
+            return Ok(subject);
+        }
+
+        let namespace = match self.subject.namespaces() {
+            [] => "default",
+            [namespace] => namespace,
+            _ => bail!("--release may be in any of several namespaces: pass --namespace once"),
+        };
+        if self.subject.has_namespace() {
+            subject.namespaces.retain(|name| name != namespace);
+        }
+        for name in &self.release {
+            ensure!(!name.is_empty() && !name.contains('/'), "--release {name:?} is not a name: write one like web");
+            subject.releases.push(Release { namespace: namespace.to_owned(), name: name.clone() });
+        }
+        Ok(subject)
+    }
+
+    pub fn commands(&self) -> Commands {
+        Commands::new(&self.source, &self.subject.etcd_prefix)
+    }
+
+    /// Whether the source is the cluster's own bucket, which will receive its writes.
+    pub fn is_live(&self, timeline: &Timeline) -> bool {
+        !timeline.is_backup() && !self.allow_other_cluster
     }
 
     /// Each step connects again, because a long step or a question may have outlasted the token.
@@ -112,15 +157,15 @@ impl UndoArgs {
     }
 
     /// Refuses values that Kubernetes may be unable to read, and divides the plan into commits.
-    pub async fn prepare(&self, planned: Planned, layout: &Layout) -> anyhow::Result<(Prepared, Review)> {
+    pub async fn prepare(&self, planned: Planned) -> anyhow::Result<(Prepared, Review)> {
         let Planned { plan, values, review } = planned;
         if let Some(refusal) = report::retired_keys(&review.hazards) {
             ensure!(self.allow_retired_key || self.dry_run, "{refusal}");
         }
 
-        let commits = netsy_undo::commits(&plan.steps, &values, layout)?;
+        let commits = netsy_undo::commits(&plan.steps, &values, &plan.layout)?;
         let is_atomic = plan.steps.is_empty() || self.connect().await?.accepts_plans().await?;
-        Ok((Prepared { plan, values, commits, is_atomic }, review))
+        Ok((Prepared { plan, values, commits, is_atomic, stall_max: self.wait }, review))
     }
 
     pub fn confirm(&self) -> anyhow::Result<()> {

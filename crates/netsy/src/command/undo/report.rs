@@ -1,6 +1,6 @@
-//! Puts a plan, and what it leaves out or endangers, into words.
+//! Puts what a plan leaves out or endangers into words.
 
-use crate::command::output::{count, text};
+use crate::command::output::{count, listed, text};
 use crate::command::source::shell::Commands;
 use crate::command::status_text::binary_size;
 use crate::logs;
@@ -11,44 +11,26 @@ use netsy_undo::{
     Warnings,
 };
 
-/// Of a longer list, a message names only the start.
-const NAMED_MAX: usize = 5;
-const TRANSIENT: &str = "Events, IPAddresses, and Pods that a controller replaces";
+pub const VOLUME_NOTE: &str = "netsy has the claims and volumes as objects, but not the contents of their disks.";
 /// How to make space for deleted keys.
 const SPACE_REMEDY: &str = "deleted and overwritten values count against a quota until a compaction. Run `etcdctl \
     compact` with the current revision, which leaves the bucket's history as it is, or raise the quota";
-
-/// One line for each key.
-pub fn describe(plan: &UndoPlan, review: &Review) -> String {
-    let mut lines = String::new();
-    for step in &plan.steps {
-        let lease = crate::command::output::lease(step.wanted.map_or(0, |wanted| wanted.lease.0));
-        lines += &format!("  {}  {}{lease}\n", step.action().name(), text(&step.key));
-    }
-    for (step, skip) in &plan.skipped {
-        lines += &format!("  skip    {} ({})\n", text(&step.key), reason(skip));
-    }
-    if review.transient > 0 {
-        lines += &format!("  skip    {} ({TRANSIENT})\n", count(review.transient, "key"));
-    }
-    lines
-}
 
 pub fn reason(skip: &Skip) -> String {
     match skip {
         Skip::LeaseEnded => "its lease has ended".to_owned(),
         Skip::Leased => "it was attached to a lease, like a lock: name the key to write it".to_owned(),
         Skip::HoldsVolume => "a disk may depend on it: name the key to write it".to_owned(),
+        Skip::HoldsExcluded => "Kubernetes would delete an excluded object with it".to_owned(),
+        Skip::MayHaveRun => "it may have finished and expired: name the key to run it again".to_owned(),
+        Skip::Controlled => "its controller manages it: name the key to write it".to_owned(),
+        Skip::HiddenFinalizers => {
+            "it must be deleted, but its value does not decode, and may have finalizers".to_owned()
+        }
         Skip::AddressTaken { address, holder } => {
             format!("{} has its {} now", text(holder), escaped(address.as_bytes()))
         }
     }
-}
-
-fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
-    let more = names.len().saturating_sub(NAMED_MAX);
-    let named = names.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
-    if more == 0 { named } else { format!("{named} and {more} more") }
 }
 
 fn keys<K: AsRef<[u8]>>(keys: &std::collections::BTreeSet<K>) -> Option<String> {
@@ -120,17 +102,12 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
                 listed(owners)
             )
         }),
-        keys(&review.owned_elsewhere)
-            .map(|keys| format!("objects of the plan owned {keys}, which the plan leaves deleted: select them too")),
+        keys(&review.superseded)
+            .map(|keys| format!("the plan leaves {keys}, created again with other content, so the command will fail")),
+        keys(&review.unchecked)
+            .map(|keys| format!("{keys} cannot be checked, because a value does not decode, so the command will fail")),
         (taken > 0).then(|| {
-            format!(
-                "the plan skips {} whose address or node port is taken: create each again from `netsy get -o yaml`, \
-                 without that field",
-                count(taken, "Service")
-            )
-        }),
-        review.hazards.has_encrypted_services.then(|| {
-            "Services are encrypted, so it is not known whether another has taken a restored address or node port".into()
+            format!("the plan skips {} whose address or node port is taken, so the command will fail", count(taken, "Service"))
         }),
         retired_keys(&review.hazards),
         keys(&review.hazards.unconfirmed_keys).map(|names| {
@@ -144,9 +121,6 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
             format!("the status of the Helm release in {keys} is encrypted: if it is `uninstalling`, run `helm rollback`")
         }),
         (kept > 0).then(|| format!("the plan keeps {}: claims and volumes, and what they need", count(kept, "key"))),
-        review
-            .has_encrypted_claims
-            .then(|| "claims are encrypted, so their volumes cannot be checked: check that each is bound again".into()),
     ];
 
     let remainders = review.remainders.iter().map(|rest| remainder(rest, commands));

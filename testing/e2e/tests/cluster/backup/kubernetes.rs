@@ -52,11 +52,11 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
     assert!(!on(&nodes, &["history", "--deleted"]).unwrap().contains(slice));
 
     let listed = on(&nodes, &["history", "--deleted", "--namespace=shop"]).unwrap();
-    assert!(listed.contains("3 keys in the namespace \"shop\", still terminating"), "{listed}");
+    assert!(listed.contains("4 keys in the namespace \"shop\", still terminating"), "{listed}");
     let at_point = on(&nodes, &["undelete", "namespace/shop", "--dry-run", "--to", &before.to_string()]).unwrap();
-    assert!(at_point.contains(&format!("owned \"{volume}\"")), "{at_point}");
+    assert!(at_point.contains(&format!("create  \"{volume}\"")), "{at_point}");
     let output = on(&nodes, &["undelete", "namespace/shop", "--yes"]).unwrap();
-    assert!(output.contains("Undeleted 3 keys.") && output.contains(&format!("deletes: \"{volume}\"")), "{output}");
+    assert!(output.contains("Undeleted 4 keys.") && client.get(volume).await.is_some(), "{output}");
     for (key, expected) in &objects {
         assert_eq!(&value(&client, key).await, expected);
     }
@@ -112,8 +112,13 @@ async fn a_taken_address_is_skipped_and_a_retired_key_is_refused() {
 
     let refused = on(&nodes, &["undelete", "--namespace=shop", "--yes"]).unwrap_err();
     assert!(refused.contains("aescbc:v1:first") && client.get(secret).await.is_none(), "{refused}");
-    let output = on(&nodes, &["undelete", "--namespace=shop", "--yes", "--allow-retired-key"]).unwrap();
-    for expected in ["new\" has its address 10.0.0.1", "new\" has its node port 30001", "Undeleted 2 keys."] {
+    let output = on(&nodes, &["undelete", "--namespace=shop", "--yes", "--allow-retired-key"]).unwrap_err();
+    for expected in [
+        "2 objects not recovered",
+        "new\" has its address 10.0.0.1",
+        "new\" has its node port 30001",
+        "Undeleted 2 keys.",
+    ] {
         assert!(output.contains(expected), "{output}");
     }
     assert!(client.get(key("headless")).await.is_some() && client.get(key("ip")).await.is_none());

@@ -3,14 +3,17 @@
 mod abandoned;
 mod backups;
 mod copies;
+mod declarations;
 mod deletions;
 mod identity;
 mod incomplete;
+mod inverses;
 mod kubernetes;
 mod moved;
 mod naming;
 mod plaintext;
 mod plans;
+mod recovery;
 mod replication;
 mod restored_names;
 mod retention;
@@ -20,6 +23,7 @@ mod sources;
 mod stale;
 mod time_travel;
 mod ui;
+mod ui_page;
 mod undelete;
 
 use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
@@ -80,6 +84,16 @@ fn output_of(mut command: Command) -> Result<String, String> {
 /// The node names its bucket.
 fn on(nodes: &Nodes, args: &[&str]) -> Result<String, String> {
     run(&[args, &["--endpoints", &nodes.endpoints()]].concat())
+}
+
+/// Runs a command that netsy has printed in a shell, and confirms its plan. The command must name the lone node.
+fn paste(nodes: &Nodes, command: &serde_json::Value) -> String {
+    let command = command.as_str().expect("a command");
+    assert!(command.contains(nodes.endpoints().trim_start_matches("http://")), "{command}");
+
+    let script = format!("netsy() {{ \"$0\" \"$@\"; }}; echo y | {command}");
+    let output = Command::new("bash").arg("-c").arg(script).arg(Kind::Netsy.binary()).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
 fn backup(source: &Nodes, to: &Path) -> Result<String, String> {

@@ -1,25 +1,28 @@
-//! `netsy ui`: its routes, its guards, and its page in a real browser.
+//! `netsy ui`: its routes and its guards.
 
 use super::*;
 use netsy_api::etcdserverpb::PutRequest;
-use netsy_e2e::browser::Browser;
 use netsy_e2e::ops::{delete_range, put};
 use netsy_harness::Process;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 
 /// A running `netsy ui`. Dropping it kills the process.
-struct Ui {
+pub struct Ui {
     _process: Process,
-    address: String,
-    token: String,
+    pub address: String,
+    pub token: String,
 }
 
 impl Ui {
-    /// Returns once it has read the bucket.
     async fn start(nodes: &Nodes, flags: &[&str]) -> Self {
+        Self::start_on_bucket(nodes, &[&["--endpoints", &nodes.endpoints()], flags].concat()).await
+    }
+
+    /// Returns once it has read the bucket.
+    pub async fn start_on_bucket(nodes: &Nodes, flags: &[&str]) -> Self {
         let mut process = Process::new("ui", nodes.directory().join("ui.log"));
-        let mut command = netsy(&["ui", "--bucket", &text(nodes.store()), "--endpoints", &nodes.endpoints()]);
+        let mut command = netsy(&["ui", "--bucket", &text(nodes.store())]);
         process.start(command.args(flags)).unwrap();
         let mut printed = String::new();
         netsy_e2e::eventually("the address", || {
@@ -63,20 +66,13 @@ fn each(list: &Value, field: &str) -> Value {
     Value::Array(list.as_array().unwrap().iter().map(|item| item[field].clone()).collect())
 }
 
-/// Runs a plan's command in a shell, and confirms it.
-fn paste(command: &Value) -> String {
-    let script = format!("netsy() {{ \"$0\" \"$@\"; }}; echo y | {}", command.as_str().expect("a command"));
-    let output = Command::new("bash").arg("-c").arg(script).arg(Kind::Netsy.binary()).output().unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-fn object(kind: &str, manager: &str, data: Value) -> String {
+pub fn object(kind: &str, manager: &str, data: Value) -> String {
     let metadata = json!({ "namespace": "shop", "managedFields": [{ "manager": manager }] });
     json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata, "data": data }).to_string()
 }
 
 /// In one revision.
-async fn put_all(client: &Client, pairs: Vec<(String, String)>) -> i64 {
+pub async fn put_all(client: &Client, pairs: Vec<(String, String)>) -> i64 {
     let puts = pairs.into_iter().map(|(key, value)| netsy_e2e::ops::op(put(key, value))).collect();
     client.txn(netsy_e2e::ops::txn(vec![], puts, vec![])).await.unwrap();
     client.revision().await
@@ -181,9 +177,9 @@ async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
     let undelete = format!("plan?command=undelete&prefix=/app/&at={good}");
     let plan = ui.get(&format!("{undelete}&offset=119"));
     assert_eq!(each(&plan["rows"], "action"), json!(["create", "skip"]));
-    let output = paste(&plan["command"]);
+    let output = paste(&nodes, &plan["command"]);
     assert!(output.contains("Undeleted 120 keys."), "{output}");
-    let output = paste(&ui.get(&format!("plan?command=revert&key={id}&at={good}"))["command"]);
+    let output = paste(&nodes, &ui.get(&format!("plan?command=revert&key={id}&at={good}"))["command"]);
     assert!(output.contains("Reverted 1 key."), "{output}");
     assert_eq!(client.get(odd).await.unwrap().value, "old");
 
@@ -212,7 +208,7 @@ async fn the_ui_reads_older_history_on_request_and_plans_a_listed_deletion() {
     assert_eq!(ui.get("deletions")["rows"][0]["range"], "3..3");
     let command = &ui.get("plan?command=undelete&key=/app/old&at=2&range=3..3")["command"];
     assert!(command.as_str().unwrap().contains("--range=3..3"), "{command}");
-    assert!(paste(command).contains("Undeleted 1 key."));
+    assert!(paste(&nodes, command).contains("Undeleted 1 key."));
 }
 
 #[tokio::test]
@@ -225,111 +221,4 @@ async fn the_ui_shows_an_object_as_yaml_without_its_managed_fields() {
     let expected =
         "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  namespace: shop\ndata:\n  file: |\n    one\n    two\n";
     assert_eq!(shown["text"], expected);
-}
-
-/// Waits until the panel has loaded and has a button with this text, and clicks it.
-async fn click(browser: &mut Browser, panel: &str, label: &str) {
-    let buttons = format!("[...document.querySelectorAll('#{panel}[aria-busy=false] button')]");
-    let script = format!(
-        "{buttons}.filter(one => one.textContent === {}).slice(0, 1).map(one => one.click()).length",
-        json!(label)
-    );
-    browser.wait_for(&script, |clicked| *clicked == 1).await;
-}
-
-async fn await_text(browser: &mut Browser, selector: &str, expected: &str) {
-    let script = format!("document.querySelector('{selector}')?.textContent");
-    browser.wait_for(&script, |found| found.as_str().is_some_and(|found| found.contains(expected))).await;
-}
-
-mod suite_browser {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
-        let Some(mut browser) = Browser::start() else {
-            eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
-            return;
-        };
-        let (nodes, client) = started(1, "").await;
-        let markup = "<img src=x onerror=alert(1)>";
-        client.put(markup, markup).await;
-        client.put("/registry/jobs/other/old", object("Job", "helm", json!({}))).await;
-        client.delete("/registry/jobs/other/old").await;
-        // Its creation after that delete separates the two deletions.
-        let namespace = "/registry/namespaces/shop";
-        client.put(namespace, object("Namespace", "kubectl-create", json!({}))).await;
-        for (resource, kind) in [("deployments", "Deployment"), ("secrets", "Secret"), ("services/specs", "Service")] {
-            client.put(format!("/registry/{resource}/shop/web"), object(kind, "helm", json!({}))).await;
-        }
-        let config = |number: usize| {
-            let data = json!({ "settings": "x".repeat(4000 / (number + 2)) });
-            (format!("/registry/configmaps/shop/app-{number}"), object("ConfigMap", "helm", data))
-        };
-        put_all(&client, (0..12).map(config).collect()).await;
-        let (web, mut good) = ("/registry/configmaps/shop/web", 0);
-        for round in 0..60_usize {
-            let leases = (0..=round % 3).map(|node| (format!("/registry/leases/node-{node}"), round.to_string()));
-            let revision = put_all(&client, leases.collect()).await;
-            if round == 10 || round == 30 {
-                let data = json!({ "image": format!("nginx:1.{round}"), "settings": "x".repeat(3000) });
-                client.put(web, object("ConfigMap", "kubectl-edit", data)).await;
-            } else if round == 45 {
-                good = revision;
-                let metadata = json!({ "deletionTimestamp": "2027-01-05T10:00:00Z" });
-                client
-                    .put(
-                        namespace,
-                        json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata }).to_string(),
-                    )
-                    .await;
-                for (start, end) in [("/registry/c", "/registry/e"), ("/registry/s", "/registry/t")] {
-                    client.delete_range(delete_range(start, end)).await.unwrap();
-                }
-                client.delete(namespace).await;
-            }
-        }
-        let ui = Ui::start(&nodes, &[]).await;
-        let origin = format!("http://{}/", ui.address);
-        browser.emulate_screen(1280, 800, "light");
-        browser.open(&format!("{origin}#{}", ui.token));
-
-        await_text(&mut browser, "#deletions .chosen", "17 keys in the namespace \"shop\"").await;
-        await_text(&mut browser, "#plan pre", " --namespace=shop").await;
-        browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
-        let is_on_first_screen = "document.getElementById('name').getBoundingClientRect().bottom < innerHeight";
-        assert_eq!(browser.evaluate(is_on_first_screen), true);
-        let choose = "(list => { list.value = 'other'; list.dispatchEvent(new Event('change')) })";
-        browser.evaluate(&format!("{choose}(document.getElementById('namespace'))"));
-        await_text(&mut browser, "#deletions tr", "/registry/jobs/other/old").await;
-        assert_eq!(browser.evaluate("document.querySelectorAll('#deletions tr').length"), 1);
-        browser.evaluate("document.querySelector('.chart .deletes').click()");
-        await_text(&mut browser, "#bar .delete", "delete").await;
-        click(&mut browser, "tree", "All keys").await;
-        click(&mut browser, "tree", markup).await;
-        click(&mut browser, "versions", "Value").await;
-        await_text(&mut browser, "#versions pre", markup).await;
-        assert_eq!(browser.evaluate("document.images.length"), 0);
-        assert!(!browser.evaluate("location.href").to_string().contains(&ui.token));
-
-        // A shared address has the view, and the tab has kept the token.
-        browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=cm/web'"));
-        await_text(&mut browser, "#search .gone", web).await;
-        await_text(&mut browser, "#plan", "create 17 keys").await;
-        await_text(&mut browser, "#plan", "configmaps: 13").await;
-        await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
-        await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
-        await_text(&mut browser, "#tree", "configmaps/shop/").await;
-        click(&mut browser, "plan", web).await;
-        await_text(&mut browser, "#versions", "by 127.0.0.1, ConfigMap, manager kubectl-edit").await;
-        await_text(&mut browser, "#versions .added", "nginx:1.30").await;
-        await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;
-
-        browser.emulate_screen(360, 740, "dark");
-        assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
-        let requested = browser.requested();
-        assert!(requested.iter().all(|url| url.starts_with(&origin) || url.starts_with("data:")), "{requested:?}");
-        let errors = browser.console_errors();
-        assert!(errors.is_empty(), "{errors:#?}");
-    }
 }

@@ -6,6 +6,8 @@ const START = {
   prefix: "", key: "", at: "", range: "", after: "", until: "", command: "undelete", name: "", older: "", namespace: "",
   deletionsOffset: 0, treeOffset: 0, planOffset: 0,
 };
+const ESCAPE_OR_RESERVED = /\\x([\da-f]{2})|\\u\{((?:10|[\da-f])?[\da-f]{1,4})\}|\\([0nrt\\'"])|[^\w/.-]/gu;
+const CONTROLS = { 0: "\0", n: "\n", r: "\r", t: "\t" };
 
 // The fragment is a token, which netsy ui prints, or else a view.
 const hasToken = () => /^#\w+$/.test(location.hash);
@@ -21,6 +23,7 @@ const token = sessionStorage.getItem("token") ?? "";
 if (!token) sessionStorage.setItem("shared", location.hash);
 
 function viewOfAddress() {
+  if (!location.hash) return opening;
   const given = new URLSearchParams(location.hash.slice(1));
   // Other text could add parameters to a request.
   const read = (name, initial) => {
@@ -33,10 +36,14 @@ function viewOfAddress() {
 
 function addressOf(view) {
   const changed = new URLSearchParams(Object.entries(view).filter(([name, value]) => value !== START[name])).toString();
-  return location.pathname + (changed && `#${changed.replaceAll("%2F", "/")}`);
+  return `${location.pathname}#${changed.replaceAll("%2F", "/") || "at="}`;
 }
 
-let view = viewOfAddress();
+// What an address without a view shows. It stays out of the address, so that a reload opens on a newer deletion.
+let opening = START;
+let view;
+// The response to `status` for the history that the page shows.
+let source;
 // By panel: its latest request's path, and the controller that aborts it.
 const requests = new Map();
 
@@ -60,12 +67,25 @@ function button(className, text, action) {
 const notice = (kind, ...children) => element("p", `notice ${kind}`, ...children);
 const number = value => value.toLocaleString("en-US");
 const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
-const clock = time => new Date(time).toISOString().replace("T", " ").replace(/\.\d+Z/, "Z");
-const moment = at => `revision ${at.revision} (${clock(at.time)})`;
+// With milliseconds, as netsy prints times: without them, a change's time would be a point before that change.
+const clock = ms => new Date(ms).toISOString();
+const moment = at => `revision ${at.revision} (${at.time})`;
 
 function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
   return power ? `${(bytes / 1024 ** power).toFixed(1)} ${"KMGT"[power - 1]}iB` : `${bytes} B`;
+}
+
+// The percent-encoded bytes of a key that is written as the page prints it: escaped, and perhaps quoted or cut.
+function idOf(printed) {
+  const percent = byte => `%${byte.toString(16).padStart(2, "0").toUpperCase()}`;
+  const encoded = text => Array.from(new TextEncoder().encode(text), percent).join("");
+  const bare = printed.replace(/^"(.*)"$/, "$1").replace(/…$/, "");
+  return bare.replace(ESCAPE_OR_RESERVED, (whole, byte, codePoint, letter) => {
+    if (byte) return `%${byte}`;
+    if (codePoint) return encoded(String.fromCodePoint(parseInt(codePoint, 16)));
+    return encoded(CONTROLS[letter] ?? letter ?? whole);
+  });
 }
 
 async function api(path, options) {
@@ -117,15 +137,30 @@ function go(change) {
 }
 
 const openPrefix = prefix => go({ prefix, key: "", treeOffset: 0 });
-function openKey(key) {
-  go({ key, older: "" });
+function openKey(key, change = {}) {
+  go({ key, older: "", ...change });
   byId("versions-section").scrollIntoView({ block: "nearest" });
+}
+function openPlan({ command, at }) {
+  go({ command, at, range: "" });
+  byId("plan-section").scrollIntoView({ block: "nearest" });
 }
 const viewOfDeletion = row => ({
   at: row.before.revision, range: row.range, key: row.is_key ? row.id : "", prefix: row.is_key ? "" : row.id,
   command: "undelete", older: "", treeOffset: 0,
 });
 const goTo = at => go({ at, range: "", treeOffset: 0 });
+function goToLatest() {
+  goTo("");
+  load("reload");
+}
+
+// For a list that may lack what is only in older history.
+function olderOffer() {
+  if (!source.has_older) return null;
+  const start = element("p", "soft", `The page has read only from ${moment(source.first)}.`);
+  return element("div", "tools", start, button("", "Read older history", () => load("reload?older")));
+}
 
 function render() {
   const scope = view.key ? `key=${view.key}` : `prefix=${view.prefix}`;
@@ -135,7 +170,7 @@ function render() {
   byId("name").value = view.name;
   // The fragments are not sent. They redraw a panel whose highlight has moved.
   fill("deletions", `deletions?namespace=${view.namespace}&offset=${view.deletionsOffset}#${scope}&${view.range}`, drawDeletions);
-  fill("search", view.name && `search?text=${encodeURIComponent(view.name)}`, drawSearch);
+  fill("search", view.name && `search?text=${idOf(view.name)}`, drawSearch);
   fill("timeline", `timeline?prefix=${view.prefix}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
   fill("tree", `tree?prefix=${view.prefix}&${at}&offset=${view.treeOffset}#${view.key}`, drawTree);
   fill("plan", view.at && `plan?${scope}&${at}&range=${view.range}&command=${view.command}&offset=${view.planOffset}`, drawPlan);
@@ -154,25 +189,30 @@ function drawDeletions(page) {
   const options = [{ id: "", text: "All namespaces" }, ...page.namespaces].map(({ id, text }) => new Option(text, id));
   byId("namespace").replaceChildren(...options);
   Object.assign(byId("namespace"), { value: view.namespace, hidden: !page.namespaces.length && !view.namespace });
-  if (!page.total && view.namespace) return [element("p", "soft", "This part of the history has no deletion in this namespace.")];
-  if (!page.total) return [element("p", "soft", "This part of the history has only routine deletes, such as those of leased keys and controllers.")];
+  if (!page.total) {
+    const finding = view.namespace ? "no deletion in this namespace" : "only routine deletes, such as those of leased keys and controllers";
+    return [element("p", "soft", `This part of the history has ${finding}.`), olderOffer()];
+  }
   const rows = page.rows.map(row => {
     const own = viewOfDeletion(row);
     const isChosen = ["range", "key", "prefix"].every(name => own[name] === view[name]);
     const what = button("link", `${count(row.keys, "key")} ${row.place}`, () => go(own));
     const cause = element("span", "soft", row.cause && ` ${row.cause}`);
-    return element("tr", isChosen ? "chosen" : "", element("td", "", clock(row.before.time)), element("td", "", what, cause));
+    return element("tr", isChosen ? "chosen" : "", element("td", "", row.before.time), element("td", "", what, cause));
   });
   return [element("table", "", element("tbody", "", rows)), pager(page, "deletionsOffset")];
 }
 
 function drawSearch(found) {
   if (!found) return [element("p", "soft", "Finds the keys, deleted or not, that have every word. Name a Kubernetes object as for kubectl.")];
-  const link = row => button(`link key ${row.exists ? "" : "gone"}`, row.text, () => openKey(row.id));
+  // The point of an earlier selection has nothing to do with this key.
+  const open = row => openKey(row.id, { at: "", range: "", ...row.undo });
+  const link = row => button(`link key ${row.exists ? "" : "gone"}`, row.text, () => open(row));
   const rows = found.rows.map(row => element("tr", "", element("td", "", link(row))));
+  const none = source.has_older ? "No key in the newest part of the history has these words." : "No key has these words.";
   return [
-    rows.length ? element("div", "scroll", element("table", "", element("tbody", "", rows))) : element("p", "", "No key has these words."),
-    found.has_more && element("p", "soft", `These are the first ${rows.length}: add a word.`),
+    rows.length ? element("div", "scroll", element("table", "", element("tbody", "", rows))) : element("p", "", none),
+    found.has_more ? element("p", "soft", `These are the first ${rows.length}: add a word.`) : olderOffer(),
   ];
 }
 
@@ -209,7 +249,7 @@ function drawTimeline({ text, start_ms, column_ms, columns }) {
       element("p", "soft", chosen ? describe(chosen) : "Click a bar to see its changes, and to go to the point before its first delete or put."),
       chosen && button("", "Zoom in", () => go({ after: chosen.before, until: chosen.last })),
       whole,
-      view.at && button("", "Latest", () => goTo("")),
+      view.at && button("", "Latest", goToLatest),
     ),
   ];
 }
@@ -244,13 +284,14 @@ function drawTree(tree) {
     element("p", "soft", `${count(tree.keys, "key")}, ${size(tree.bytes)} at ${moment(tree.at)}`),
     tree.total
       ? element("table", "", element("thead", "", head), element("tbody", "", rows))
-      : element("p", "", "No key in the history starts with this."),
+      : element("p", "", "No key in this part of the history starts with this."),
+    !tree.total && olderOffer(),
     pager(tree, "treeOffset"),
   ];
 }
 
 function drawPlan(plan) {
-  if (!plan) return [element("p", "soft", "Choose a deletion, or a point before the mistake and the prefix or key to bring back.")];
+  if (!plan) return [element("p", "soft", "Choose a deletion, a version of a key, or a point before the mistake and the prefix to bring back.")];
   const counts = ["create", "update", "delete"].filter(action => plan[action]).map(action => `${action} ${count(plan[action], "key")}`);
   const rows = plan.rows.map(row => {
     const key = element("td", "", button("link key", row.text, () => openKey(row.id)), element("span", "soft", row.reason && ` ${row.reason}`));
@@ -265,7 +306,7 @@ function drawPlan(plan) {
   return [
     element("p", "", `To ${moment(plan.at)}: `, element("strong", "", counts.join(", ") || "nothing to write"), "."),
     plan.resources.length && element("p", "soft", plan.resources.map(({ text, keys }) => `${text}: ${number(keys)}`).join(", ")),
-    plan.transient && element("p", "soft", `It skips ${count(plan.transient, "key")}: Events, IPAddresses, and Pods that a controller replaces.`),
+    plan.transient && element("p", "soft", `It skips ${count(plan.transient, "key")} that Kubernetes' controllers write, such as Pods and Events.`),
     plan.refusal && notice("bad", plan.refusal, " ", plan.earlier && button("link", `Go to revision ${plan.earlier}`, () => goTo(plan.earlier))),
     plan.warnings.map(warning => notice("", warning)),
     command,
@@ -280,7 +321,7 @@ function drawDifference({ place, before, after }) {
   return element("div", "difference", place && element("code", "soft", place), side("removed", "-", before), side("added", "+", after));
 }
 
-function drawVersion(row) {
+function drawVersion(row, position) {
   const value = element("pre");
   value.hidden = true;
   const path = `value?key=${view.key}&until=${row.revision}`;
@@ -296,6 +337,9 @@ function drawVersion(row) {
     : [];
   const minor = row.differences.filter(difference => difference.is_minor);
   const action = actionOf(row);
+  const isNewest = position === 0 && !view.older;
+  // A key is undone by giving it an earlier value.
+  const undo = isNewest || action === "delete" ? "Undo this change" : "Undo this and later changes";
   return element(
     "div",
     "version",
@@ -305,13 +349,18 @@ function drawVersion(row) {
       element("strong", action, action),
       element("p", "", moment(row)),
       row.version && !row.is_hidden && button("link", "Value", toggle),
-      row.version && button("link", "Go to this point", () => goTo(row.revision)),
     ),
     element("div", "soft", present([row.cause, facts, row.is_hidden && row.version && "hidden without --show-secrets"]).join(", ")),
     row.differences.filter(difference => !difference.is_minor).map(drawDifference),
     minor.length && element("details", "", element("summary", "", `${count(minor.length, "field")} of status or bookkeeping`), minor.map(drawDifference)),
     row.more_differences && element("p", "soft", `and ${number(row.more_differences)} more`),
     value,
+    element(
+      "div",
+      "tools",
+      row.undo && button("", undo, () => openPlan(row.undo)),
+      row.revert && !isNewest && button("", "Revert to this version", () => openPlan(row.revert)),
+    ),
   );
 }
 
@@ -319,24 +368,25 @@ function drawVersions(versions) {
   if (!versions) return [element("p", "soft", "Choose a key to see its versions and what changed in each.")];
   return [
     element("p", "", element("code", "", versions.text)),
-    versions.rows.map(drawVersion),
+    element("div", "scroll", versions.rows.map(drawVersion)),
     element(
       "div",
       "tools",
       view.older && button("", "Newest", () => go({ older: "" })),
       versions.next && button("", "Older", () => go({ older: versions.next })),
     ),
+    !versions.next && olderOffer(),
   ];
 }
 
-// Waits until the bucket has been read. `reload` is the route that has it read again first.
+// Has the bucket read again through the route `reload`, unless that is under way, and waits for it.
 async function load(reload) {
   const [notices, started] = [byId("notices"), Date.now()];
   byId("main").hidden = byId("reload").hidden = byId("older").hidden = true;
   requests.forEach(request => request.controller.abort());
   requests.clear();
   try {
-    if (reload) await api(reload, { method: "POST" });
+    await api(reload, { method: "POST" });
     let status;
     while ((status = await api("status")).phase === "loading") {
       notices.replaceChildren(progress(status, started));
@@ -344,15 +394,14 @@ async function load(reload) {
     }
     byId("reload").hidden = false;
     if (status.error) throw new Error(status.error);
+    source = status;
     byId("older").hidden = !status.has_older;
     byId("cluster").textContent = status.cluster;
-    byId("source").textContent = `${status.bucket}, ${moment(status.first)} to ${moment(status.last)}`;
+    byId("source").textContent = `${status.bucket}, ${moment(status.first)} to ${moment(status.last)}\nRead at ${status.read_at}`;
     notices.replaceChildren(...status.warnings.map(warning => notice("", warning)));
-    if (!location.hash) {
-      const [latest] = (await api("deletions")).rows;
-      if (latest) view = { ...START, ...viewOfDeletion(latest) };
-      history.replaceState(null, "", addressOf(view));
-    }
+    const [latest] = (await api("deletions")).rows;
+    opening = { ...START, ...(latest && viewOfDeletion(latest)) };
+    view = viewOfAddress();
     byId("main").hidden = false;
     render();
   } catch (error) {
@@ -367,8 +416,8 @@ function onSubmit(id, action) {
   });
 }
 
-onSubmit("point", text => goTo(text.trim()));
-onSubmit("prefix", text => openPrefix(encodeURIComponent(text)));
+onSubmit("point", text => (/^\s*(latest|now|)\s*$/i.test(text) ? goToLatest() : goTo(text.trim())));
+onSubmit("prefix", text => openPrefix(idOf(text)));
 onSubmit("name", text => go({ name: text.trim() }));
 byId("command").addEventListener("change", event => go({ command: event.target.value }));
 byId("namespace").addEventListener("change", event => go({ namespace: event.target.value, deletionsOffset: 0 }));
@@ -378,6 +427,6 @@ addEventListener("popstate", () => {
   // Opening a new address of the same port changes only the fragment.
   if (hasToken()) return location.reload();
   view = viewOfAddress();
-  render();
+  if (!byId("main").hidden) render();
 });
-load();
+load("reload");

@@ -2,12 +2,12 @@
 
 mod plan;
 
+use super::recovery::{Recovery, announce_next_plan};
 use super::undelete::plan::{Planning, Proposal};
-use super::{Confirmation, UndoArgs, report};
+use super::{Confirmation, UndoArgs, listing, report};
 use crate::command::output::{count, text};
 use crate::command::progress;
 use crate::command::source::point;
-use crate::command::source::shell::Commands;
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
@@ -16,10 +16,10 @@ use netsy_api::ids::Revision;
 use netsy_api::printable::escaped;
 use netsy_backup::Point;
 use netsy_undo::{
-    ApplyError, ExpectedClaim, IfOutdated, Layout, ProblemReason, Protection, RETAIN, Revisions, Scope, Skip,
-    UndeleteTarget, Written,
+    ApplyError, IfOutdated, Layout, Prepared, ProblemReason, Protection, RETAIN, Revisions, Scope, UndeleteTarget,
+    Written,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 /// Whatever keeps taking the plan's keys must be stopped.
@@ -28,7 +28,7 @@ const PLANS_MAX: usize = 3;
 #[derive(Args)]
 pub struct UndeleteArgs {
     /// Keys to recreate, exactly as stored, or Kubernetes objects like deployment/web.
-    #[arg(value_name = "KEY", required_unless_present_any = ["prefix", "namespace", "crd", "range"])]
+    #[arg(value_name = "KEY", required_unless_present_any = ["prefix", "namespace", "crd", "release", "range"])]
     names: Vec<OsString>,
     /// Recreate the keys that start with this. Can be repeated.
     #[arg(long)]
@@ -62,7 +62,7 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
         target,
         protection: None,
         confirmed: BTreeSet::new(),
-        claims: BTreeMap::new(),
+        recovery: Recovery::default(),
     };
 
     let result = undelete.plan_and_write();
@@ -85,20 +85,33 @@ struct Undelete<'a> {
     protection: Option<Protection>,
     /// The keys of a plan that the operator has confirmed, and that was put off for its volumes' sake.
     confirmed: BTreeSet<Box<[u8]>>,
-    /// The claims to check at the end.
-    claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
+    recovery: Recovery,
+}
+
+/// What has become of a plan.
+enum Outcome {
+    Done,
+    /// Nothing was written, because this key has changed.
+    Outdated(Box<[u8]>),
+    /// The plan is written, but the deletion may go on.
+    Revived,
 }
 
 impl Undelete<'_> {
     fn plan_and_write(&mut self) -> anyhow::Result<()> {
-        let mut proposal = self.propose()?;
-        while proposal.review.rescue.is_needed(self.protection.as_ref()) && !self.args.undo.dry_run {
-            self.protect_volumes(&proposal)?;
-            proposal = self.propose()?;
-        }
-
+        let mut proposal = self.propose_with_safe_volumes()?;
         let mut plans_left = PLANS_MAX;
-        while let Some(key) = self.write(&proposal)? {
+        loop {
+            let key = match self.write(&proposal)? {
+                Outcome::Done => return Ok(()),
+                Outcome::Outdated(key) => key,
+                Outcome::Revived => {
+                    announce_next_plan()?;
+                    proposal = self.propose_with_safe_volumes()?;
+                    continue;
+                }
+            };
+
             plans_left -= 1;
             let outdated = format!("nothing was written, because {} changed after the plan was made", text(&key));
             ensure!(plans_left > 0, "{outdated}: stop whatever writes the selected keys, and run the command again");
@@ -108,7 +121,15 @@ impl Undelete<'_> {
             self.refuse_replaced_claim(&proposal, &next)?;
             proposal = next;
         }
-        Ok(())
+    }
+
+    fn propose_with_safe_volumes(&mut self) -> anyhow::Result<Proposal> {
+        let mut proposal = self.propose()?;
+        while proposal.review.rescue.is_needed(self.protection.as_ref()) && !self.args.undo.dry_run {
+            self.protect_volumes(&proposal)?;
+            proposal = self.propose()?;
+        }
+        Ok(proposal)
     }
 
     fn propose(&mut self) -> anyhow::Result<Proposal> {
@@ -118,7 +139,7 @@ impl Undelete<'_> {
 
         let proposal = progress::run(async |progress| {
             let timeline = undo.open(&source, progress).await?;
-            let mut subject = undo.subject.resolve(&timeline, selection).await?;
+            let mut subject = undo.resolve(&timeline, selection).await?;
             subject.crds.extend(crd.iter().cloned());
             if subject.named_scopes().is_empty() {
                 subject.add(Scope::Prefix(vec![]));
@@ -131,7 +152,7 @@ impl Undelete<'_> {
             Ok(proposal)
         })?;
 
-        self.claims.extend(proposal.review.claims.clone());
+        self.recovery.add(&proposal.review);
         Ok(proposal)
     }
 
@@ -197,7 +218,8 @@ impl Undelete<'_> {
             }
         }
 
-        let mut lines = format!("Undeleting from {}:\n{}", plan.at, report::describe(plan, review));
+        let undo = &self.args.undo;
+        let mut lines = format!("Undeleting from {}:\n{}", plan.at, listing::keys(prepared, review, &undo.view)?);
         for key in &review.existing {
             lines += &format!("  leave   {} (it exists again)\n", text(key));
         }
@@ -206,10 +228,12 @@ impl Undelete<'_> {
                 lines += &format!("  retain  {} (at once, and until its claim is bound again)\n", text(key));
             }
         }
-        say(&format!("{lines}{} to undelete.\n", count(plan.steps.len(), "key")))?;
+        say(&format!("{lines}{}{} to undelete.\n", listing::totals(plan), count(plan.steps.len(), "key")))?;
 
-        let undo = &self.args.undo;
-        report::warn(prepared, review, &Commands::new(&undo.source, &undo.subject.etcd_prefix));
+        if self.protection.is_none() && !review.claims.is_empty() {
+            logs::on_stderr(report::VOLUME_NOTE);
+        }
+        report::warn(prepared, review, &undo.commands());
         for key in review.existing.iter().filter(|key| self.is_claim(key)) {
             let name = text(key);
             logs::on_stderr(&format!("warning: {name} exists again, and may be a new claim without the old volume"));
@@ -217,8 +241,7 @@ impl Undelete<'_> {
         Ok(())
     }
 
-    /// Returns a key that has outdated the plan, if one has.
-    fn write(&mut self, proposal: &Proposal) -> anyhow::Result<Option<Box<[u8]>>> {
+    fn write(&mut self, proposal: &Proposal) -> anyhow::Result<Outcome> {
         self.present(proposal)?;
         let plan = &proposal.prepared.plan;
         let is_confirmed = plan.steps.iter().all(|step| self.confirmed.contains(&step.key));
@@ -226,26 +249,57 @@ impl Undelete<'_> {
 
         let applied = self.args.undo.apply(&proposal.prepared, IfOutdated::WriteNothing, confirmation);
         if let Some(ApplyError::Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
-            return Ok(Some(plan.steps[*index].key.clone()));
+            return Ok(Outcome::Outdated(plan.steps[*index].key.clone()));
         }
 
-        // Both checks report their findings, because an endangered disk is the more urgent one.
-        let objects_checked = match applied? {
-            Some(written) => self.check_objects(proposal, &written),
-            None => Ok(()),
-        };
-        self.check_claims()?;
-        objects_checked?;
-
-        let address_taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. }));
-        match address_taken.map(|(step, _)| &step.key).find(|key| proposal.selection.names(key)) {
-            Some(key) => bail!("{} cannot be undeleted while another Service has its address", text(key)),
-            None => Ok(None),
+        let written = applied?.unwrap_or_default();
+        let undo = &self.args.undo;
+        if undo.dry_run {
+            return Ok(Outcome::Done);
         }
+
+        self.recovery.note_written(plan);
+        if self.note_revivals(&proposal.prepared, &written)? {
+            return Ok(Outcome::Revived);
+        }
+
+        // Every check reports its findings. An endangered disk is the most urgent failure.
+        let objects_checked = self.check_objects(proposal, &written);
+        let claims_checked = self.check_claims();
+        let revived = self.protection.as_ref().map(|own| own.revived_containers.clone()).unwrap_or_default();
+        let recovered = self.recovery.check(undo, &proposal.prepared, &proposal.review, &revived);
+        claims_checked.and(objects_checked).and(recovered).map(|()| Outcome::Done)
+    }
+
+    /// Returns whether the plan has revived a further container, and if so remembers what it has written.
+    fn note_revivals(&mut self, prepared: &Prepared, written: &[Written]) -> anyhow::Result<bool> {
+        let mut revived = prepared.revived_containers(written)?;
+        revived.retain(|key| !self.protection.as_ref().is_some_and(|own| own.revived_containers.contains(key)));
+        if revived.is_empty() {
+            return Ok(false);
+        }
+
+        let protection = self.protection.get_or_insert_default();
+        protection.revived_containers.extend(revived);
+        for (step, written) in prepared.plan.steps.iter().zip(written) {
+            if let Written::At(revision) = written {
+                protection.written.insert(step.key.clone(), *revision);
+            }
+        }
+        self.confirmed.extend(prepared.plan.steps.iter().map(|step| step.key.clone()));
+        Ok(true)
     }
 
     fn check_objects(&self, proposal: &Proposal, written: &[Written]) -> anyhow::Result<()> {
-        let Proposal { prepared, review, selection, .. } = proposal;
+        let Proposal { prepared, review, subject, .. } = proposal;
+        let plan = &prepared.plan;
+        let earlier = self.protection.iter().flat_map(|protection| protection.written.keys());
+        let total = plan.steps.len() + earlier.filter(|key| plan.step_for(key).is_none()).count();
+        if total == 0 {
+            return Ok(());
+        }
+
+        self.recovery.print_reversal(&self.args.undo, subject)?;
         let mut problems = progress::run(async |progress| {
             Ok(netsy_undo::problems(&self.args.undo.connect().await?, prepared, written, review, progress).await?)
         })
@@ -253,11 +307,10 @@ impl Undelete<'_> {
 
         // The operator who names a key wants that very object.
         for problem in &mut problems {
-            problem.is_derived &= !selection.names(problem.key);
+            problem.is_derived &= !subject.selection.names(problem.key);
         }
 
-        let plan = &prepared.plan;
-        let back = plan.steps.len() - problems.iter().filter(|problem| plan.step_for(problem.key).is_some()).count();
+        let back = total - problems.iter().filter(|problem| plan.step_for(problem.key).is_some()).count();
         say(&format!("Undeleted {}.\n", count(back, "key")))?;
         for problem in &problems {
             let verdict = if problem.is_derived { "left to its controller" } else { "not undeleted" };
@@ -279,27 +332,16 @@ impl Undelete<'_> {
     /// Fails if a selected claim is terminating, or lacks its volume. The other claims' volumes get their policies back.
     fn check_claims(&mut self) -> anyhow::Result<()> {
         let undo = &self.args.undo;
-        if undo.dry_run || self.claims.is_empty() {
-            return Ok(());
-        }
 
         // The bucket may not have a release yet, and `Retain` has hidden it since.
         let was_released = |volume: &[u8]| self.protection.as_ref().is_some_and(|own| own.released.contains(volume));
-        for claim in self.claims.values_mut() {
+        for claim in self.recovery.claims.values_mut() {
             claim.was_released |= claim.volume.as_deref().is_some_and(was_released);
         }
 
-        let faults = progress::run(async |progress| {
-            progress.begin("checking the claims' volumes");
-            Ok(netsy_undo::claim_faults(&undo.connect().await?, &self.claims, &self.layout).await?)
-        })
-        .context("the plan was written, but it is not known whether the claims have their volumes")?;
-        for (key, fault) in &faults {
-            logs::on_stderr(&report::claim_fault(key, &self.claims[*key], *fault));
-        }
-
+        let faults = self.recovery.claim_faults(undo, &self.layout)?;
         if let Some(protection) = &mut self.protection {
-            let safe_claims = self.claims.iter().filter(|(key, _)| !faults.contains_key(&key[..]));
+            let safe_claims = self.recovery.claims.iter().filter(|(key, _)| !faults.contains_key(&key[..]));
             let safe_volumes = safe_claims.filter_map(|(_, claim)| claim.volume.as_deref()).collect();
             let restored = progress::run(async |progress| {
                 progress.begin("waiting until the volumes are bound");

@@ -11,7 +11,7 @@ use netsy_backup::{Point, State, Timeline, utc};
 use netsy_runtime::progress::Progress;
 use netsy_undo::{
     Calm, Deletion, DeletionHistory, DeletionReader, Latest, Losses, LostKeys, Past, Patience, Planned, Prepared,
-    Protection, Review, Scope, Selection, Subject, Undelete, UndeleteTarget, plan_undelete,
+    Protection, Review, Scope, Subject, Undelete, UndeleteTarget, plan_undelete,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const RELATED_MS_MAX: i64 = 15 * 60 * 1000;
 pub struct Proposal {
     pub prepared: Prepared,
     pub review: Review,
-    pub selection: Selection,
+    pub subject: Subject,
     /// Which deletion was chosen, and what is uncertain about it.
     pub notes: Vec<String>,
 }
@@ -88,7 +88,7 @@ impl Planning<'_> {
 
     fn reader(&self) -> DeletionReader<'_> {
         let Self { args, timeline, subject, progress, .. } = *self;
-        DeletionReader { timeline, subject, progress, is_live: !timeline.is_backup() && !args.allow_other_cluster }
+        DeletionReader { timeline, subject, progress, is_live: args.is_live(timeline) }
     }
 
     /// How much longer nothing must happen. `None` if the command can go on.
@@ -184,7 +184,7 @@ impl Planning<'_> {
         let hints = source::unmatched(self.timeline, Point::Latest, intact).await?;
         let hints: String = hints.iter().map(|hint| format!("; {hint}")).collect();
         Ok(anyhow::anyhow!(
-            "the history from {} has no deletion of {wanted}{hints}. Keys on leases, Events, finished Jobs and what a \
+            "the history from {} has no deletion of {wanted}{hints}. Keys on leases, Events and what a \
              controller has deleted count only if they are named. `netsy history --deleted` lists the deletions",
             history.losses.range
         ))
@@ -195,6 +195,7 @@ impl Planning<'_> {
         // A mistyped exclusion would recreate the keys that it was meant to leave.
         scopes.extend(self.subject.selection.excluded.iter().cloned().map(Scope::Prefix));
         scopes.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
+        self.subject.excuse_unused_prefixes(&mut scopes);
 
         let mistakes = source::unmatched(self.timeline, Point::Revision(earlier.at.revision), &scopes).await?;
         let remedy = "Correct the selection, or choose a point before the deletion";
@@ -209,13 +210,15 @@ impl Planning<'_> {
         earlier: State,
         past: &Past<'_>,
     ) -> anyhow::Result<Planned> {
-        let none_revived = BTreeSet::new();
+        let nothing = Protection::default();
+        let protection = self.protection.unwrap_or(&nothing);
         let request = Undelete {
             subject: self.subject,
             deletions,
             losses: history.map(|history| &history.losses),
             is_current: history.is_some_and(|history| history.is_current),
-            revived: self.protection.map_or(&none_revived, |protection| &protection.revived_namespaces),
+            revived: &protection.revived_containers,
+            written: &protection.written,
         };
         plan_undelete(&request, earlier, past, &LiveCluster { args: self.args, progress: self.progress }).await
     }
@@ -225,8 +228,8 @@ impl Planning<'_> {
             bail!("{refusal}");
         }
 
-        let (prepared, review) = self.args.prepare(planned, &self.subject.layout).await?;
-        Ok(Proposal { prepared, review, selection: self.subject.selection.clone(), notes })
+        let (prepared, review) = self.args.prepare(planned).await?;
+        Ok(Proposal { prepared, review, subject: self.subject.clone(), notes })
     }
 }
 

@@ -1,0 +1,75 @@
+//! The live objects that a revert must not remove, because Kubernetes would delete a disk or an excluded object too.
+
+use super::Skip;
+use crate::kubernetes::controllers::{is_always_transient, is_derived};
+use crate::kubernetes::object::Object;
+use crate::kubernetes::subject::Subject;
+use crate::kubernetes::{CLAIMS, PODS, VOLUMES, has_kubernetes_prefix};
+use netsy_api::mvccpb::KeyValue;
+use std::collections::{BTreeMap, HashMap};
+
+/// [`observe`](Self::observe) the cluster's keys, then [`finish`](Self::finish).
+pub(super) struct Kept<'a> {
+    subject: &'a Subject,
+    /// The objects to keep for their own sake.
+    roots: Vec<(Box<[u8]>, Skip)>,
+    keys_by_uid: HashMap<String, Box<[u8]>>,
+    /// The UIDs of each object's owners.
+    owners: HashMap<Box<[u8]>, Vec<String>>,
+}
+
+impl<'a> Kept<'a> {
+    pub(super) fn new(subject: &'a Subject) -> Self {
+        Self { subject, roots: vec![], keys_by_uid: HashMap::new(), owners: HashMap::new() }
+    }
+
+    pub(super) fn observe(&mut self, current: &KeyValue) {
+        let key = &current.key[..];
+        let Some(path) = self.subject.layout.path(key).filter(|path| !is_always_transient(path.resource)) else {
+            return;
+        };
+        let object = Object::of(&current.value);
+        if object.is_none() && !has_kubernetes_prefix(&current.value) {
+            return;
+        }
+
+        let is_derived = is_derived(path, &current.value, object.as_ref());
+        let has_controller = object.as_ref().is_some_and(|object| object.controller().is_some());
+        if [CLAIMS, VOLUMES].contains(&path.resource) {
+            self.roots.push((key.into(), Skip::HoldsVolume));
+        } else if self.subject.selection.excludes(key) && !is_derived && !has_controller {
+            self.roots.push((key.into(), Skip::HoldsExcluded));
+        }
+
+        // A claim that a Pod owns is scratch space, which goes whenever a controller replaces that Pod.
+        let is_replaceable_pod = path.resource == PODS && is_derived;
+        if let Some(object) = object
+            && !is_replaceable_pod
+        {
+            self.keys_by_uid.insert(object.uid, key.into());
+            if !object.owners.is_empty() {
+                self.owners.insert(key.into(), object.owners.into_iter().map(|owner| owner.uid).collect());
+            }
+        }
+    }
+
+    /// The roots, with their containers and their chains of owners, except for what the operator has named.
+    pub(super) fn finish(self) -> BTreeMap<Box<[u8]>, Skip> {
+        let layout = &self.subject.layout;
+        let mut pending = self.roots;
+        let mut kept = BTreeMap::new();
+        while let Some((key, reason)) = pending.pop() {
+            if self.subject.names(&key) || kept.contains_key(&key) {
+                continue;
+            }
+
+            let owner_uids = self.owners.get(&key).into_iter().flatten();
+            let owners = owner_uids.filter_map(|uid| self.keys_by_uid.get(uid).cloned());
+            let containers = layout.path(&key).into_iter().flat_map(|path| layout.containers(path));
+            let needed = owners.chain(containers.map(Vec::into_boxed_slice));
+            pending.extend(needed.map(|needed| (needed, reason.clone())));
+            kept.insert(key, reason);
+        }
+        kept
+    }
+}

@@ -1,0 +1,264 @@
+//! A plan writes what people declared, as the API server would, and knows what must hold afterwards.
+
+use super::*;
+use crate::kubernetes::decode;
+use crate::kubernetes::lifecycle::Exit;
+use crate::plan::Skip;
+
+const WEB: &str = "deployments/shop/web";
+const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:";
+
+fn shop() -> Subject {
+    namespaces(&["shop"])
+}
+
+fn shortened<'a>(keys: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<&'a str> {
+    keys.into_iter().map(|key| short(key)).collect()
+}
+
+/// Deletes the object, and creates another of the same name.
+fn recreate(history: &mut History, key: &str, fields: Value) {
+    history.delete(key);
+    history.create(key, fields);
+    history.patch(key, json!({ "metadata": { "uid": "newer" } }));
+}
+
+#[test]
+fn a_revert_leaves_the_status_and_the_finalizers_and_raises_the_generation() {
+    let mut history = History::default();
+    let version = |number: u8| {
+        json!({
+            "metadata": { "generation": number, "finalizers": [format!("f{number}")] },
+            "spec": { "replicas": number },
+            "status": { "observedGeneration": number, "availableReplicas": number },
+        })
+    };
+    let db = "example.com/dbs/shop/pg";
+    for key in [WEB, db, "cronjobs/shop/report"] {
+        history.create(key, version(1));
+    }
+    let point = history.revision();
+    history.patch(WEB, version(2));
+    history.patch(db, json!({ "metadata": { "labels": { "a": "b" } } }));
+    history.patch("cronjobs/shop/report", json!({ "status": { "lastScheduleTime": "2027-01-05T10:00:00Z" } }));
+
+    let planned = history.revert(&shop(), point);
+    let written = writes(&planned);
+    assert_eq!(written.keys().collect::<Vec<_>>(), [WEB, db]);
+
+    let mut expected = history.live[WEB].0.clone();
+    merge(&mut expected, json!({ "metadata": { "generation": 3 }, "spec": { "replicas": 1 } }));
+    assert_eq!(written[WEB], expected);
+    assert_eq!(written[db]["metadata"]["generation"], 1);
+    assert_eq!(planned.review.workloads, [(format!("{ROOT}{WEB}").into_bytes().into(), 1)].into());
+}
+
+#[test]
+fn a_revert_leaves_what_controllers_create_unless_it_is_named() {
+    let mut history = History::default();
+    history.create_all(&[WEB, "cronjobs/shop/report", "leases/shop/leader", "example.com/certs/shop/tls"]);
+    history.create_controlled("replicasets/shop/old", WEB);
+    history.create_controlled("secrets/shop/tls", "example.com/certs/shop/tls");
+    history.create(
+        "services/endpoints/shop/web",
+        json!({ "subsets": [{ "addresses": [{ "targetRef": { "kind": "Pod" } }] }] }),
+    );
+    history.create_all(&["services/endpoints/shop/manual"]);
+    let point = history.revision();
+
+    let changed = ["leases/shop/leader", "replicasets/shop/old", "secrets/shop/tls", "services/endpoints/shop/web"];
+    for key in changed.into_iter().chain(["services/endpoints/shop/manual"]) {
+        history.patch(key, json!({ "spec": "changed" }));
+    }
+    history.create_controlled("replicasets/shop/new", WEB);
+    history.create_controlled("jobs/shop/report-1", "cronjobs/shop/report");
+
+    let planned = history.revert(&shop(), point);
+    assert_eq!(keys_of(&planned.plan), ["services/endpoints/shop/manual"]);
+    assert!(matches!(&planned.plan.skipped[..], [(step, Skip::Controlled)] if short(&step.key) == "secrets/shop/tls"));
+    assert_eq!(planned.review.transient, 5);
+
+    for key in changed {
+        assert_eq!(keys_of(&history.revert(&named(key), point).plan), [key]);
+    }
+}
+
+#[test]
+fn a_newer_object_is_replaced_but_a_newer_namespace_is_only_updated() {
+    let mut history = History::default();
+    history.create("namespaces/shop", json!({ "metadata": { "labels": { "team": "shop" } } }));
+    history.create_all(&[WEB, "serviceaccounts/shop/default"]);
+    let point = history.revision();
+    for key in ["namespaces/shop", WEB, "serviceaccounts/shop/default"] {
+        recreate(&mut history, key, json!({}));
+    }
+
+    let planned = history.revert(&shop(), point);
+    assert_eq!(listed(&planned.plan), ["replace deployments/shop/web", "update namespaces/shop"]);
+    let written = writes(&planned);
+    assert_eq!(written[WEB]["metadata"]["uid"], WEB);
+    assert_eq!(written["namespaces/shop"]["metadata"]["uid"], "newer");
+}
+
+#[test]
+fn an_object_that_was_terminating_does_not_return() {
+    let mut history = History::default();
+    let keys = ["roles/shop/gone", "roles/shop/revived", "roles/shop/stuck"];
+    history.create_all(&keys);
+    for key in keys {
+        history.mark(key);
+    }
+    let point = history.revision();
+    history.delete(keys[0]);
+    history.unmark(keys[1]);
+    history.patch(keys[2], json!({ "status": "waiting" }));
+
+    assert_eq!(listed(&history.revert(&shop(), point).plan), ["delete roles/shop/revived"]);
+}
+
+#[test]
+fn a_status_returns_only_where_nothing_can_rebuild_it() {
+    let status = json!({ "phase": "Done", "currentRevision": "r" });
+    let only_history = json!({ "currentRevision": "r" });
+    for (key, has_finalizer, expected) in [
+        ("statefulsets/shop/a", false, &only_history),
+        ("services/specs/shop/a", true, &only_history),
+        ("example.com/balancers/shop/a", true, &only_history),
+        ("example.com/runs/shop/a", false, &status),
+        ("jobs/shop/a", true, &status),
+        ("persistentvolumeclaims/shop/a", true, &status),
+    ] {
+        let mut history = History::default();
+        let finalizers = Vec::from_iter(has_finalizer.then_some("cleanup"));
+        history.create(key, json!({ "metadata": { "finalizers": finalizers }, "status": status }));
+        history.delete(key);
+
+        let written = writes(&history.undelete(&shop()));
+        assert_eq!(&written[key]["status"], expected, "{key}");
+        assert_eq!(written[key]["metadata"]["finalizers"].is_array(), *expected == status, "{key}");
+    }
+}
+
+#[test]
+fn a_cron_job_returns_without_its_jobs_and_makes_up_for_no_run() {
+    let mut history = History::default();
+    let report = "cronjobs/shop/report";
+    let long_ago = "2001-01-01T00:00:00Z";
+    history.create(
+        report,
+        json!({ "metadata": { "creationTimestamp": long_ago }, "status": { "lastScheduleTime": long_ago } }),
+    );
+    let owner = json!({ "kind": "CronJob", "uid": report, "controller": true });
+    history.create("jobs/shop/report-1", json!({ "metadata": { "ownerReferences": [owner] } }));
+    history.delete(report);
+    history.delete("jobs/shop/report-1");
+
+    let written = writes(&history.undelete(&shop()));
+    assert_eq!((written.len(), &written[report]["status"]), (1, &Value::Null));
+    assert!(written[report]["metadata"]["creationTimestamp"].as_str().unwrap() > "2020");
+}
+
+#[test]
+fn a_revert_runs_no_job_again_that_may_have_expired() {
+    let mut history = History::default();
+    let keys = ["jobs/shop/finished", "jobs/shop/running"];
+    for key in keys {
+        history.create(key, json!({ "spec": { "ttlSecondsAfterFinished": 60 } }));
+    }
+    history.patch(keys[0], json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } }));
+    let point = history.revision();
+    history.delete_at_once(&keys);
+
+    let plan = history.revert(&shop(), point).plan;
+    assert!(plan.steps.is_empty());
+    assert!(matches!(&plan.skipped[..], [(step, Skip::MayHaveRun)] if short(&step.key) == keys[1]));
+    assert_eq!(keys_of(&history.revert(&named(keys[1]), point).plan), keys[1..]);
+}
+
+#[test]
+fn an_object_leaves_as_kubectl_makes_it_leave() {
+    let exit = |resource: &str, fields: Value| {
+        let mut object = json!({ "apiVersion": "v1", "kind": "K", "metadata": {} });
+        merge(&mut object, fields);
+        Exit::of(resource, object.to_string().as_bytes(), jiff::Timestamp::UNIX_EPOCH).unwrap()
+    };
+    let marked = |resource: &str, fields: Value| match exit(resource, fields) {
+        Exit::Mark(value) => decode(&value).unwrap(),
+        other => panic!("{resource}: {other:?}"),
+    };
+
+    assert_eq!(exit("roles", json!({})), Exit::Delete);
+    assert_eq!(exit("roles", json!({ "metadata": { "deletionTimestamp": "1970-01-01T00:00:00Z" } })), Exit::Pending);
+    assert_eq!(exit("pods", json!({ "spec": { "nodeName": "n" }, "status": { "phase": "Failed" } })), Exit::Delete);
+
+    let guarded = marked("roles", json!({ "metadata": { "finalizers": ["f"], "generation": 1 } }));
+    let expected = json!({
+        "finalizers": ["f"],
+        "generation": 2,
+        "deletionTimestamp": "1970-01-01T00:00:00Z",
+        "deletionGracePeriodSeconds": 0,
+    });
+    assert_eq!(guarded["metadata"], expected);
+
+    let pod = marked("pods", json!({ "spec": { "nodeName": "n", "terminationGracePeriodSeconds": 7 } }));
+    assert_eq!(pod["metadata"]["deletionTimestamp"], "1970-01-01T00:00:07Z");
+    let namespace = marked("namespaces", json!({ "spec": { "finalizers": ["kubernetes"] } }));
+    assert_eq!(namespace["status"]["phase"], "Terminating");
+    let definition = marked(crate::kubernetes::CRDS, json!({}));
+    assert_eq!(definition["metadata"]["finalizers"], json!(["customresourcecleanup.apiextensions.k8s.io"]));
+}
+
+#[test]
+fn an_undelete_reports_only_the_newer_objects_with_other_content() {
+    let mut history = History::default();
+    history.create_all(&[WEB]);
+    for key in ["secrets/shop/regenerated", "secrets/shop/same"] {
+        history.create(key, json!({ "data": { "password": "old" } }));
+    }
+    history.put("secrets/shop/encrypted", format!("{ENCRYPTED}old").into());
+
+    let keys: Vec<String> = history.live.keys().cloned().collect();
+    for key in &keys {
+        history.delete(key);
+    }
+    for (key, password) in [("secrets/shop/regenerated", "new"), ("secrets/shop/same", "old")] {
+        history.create(key, json!({ "metadata": { "uid": "newer" }, "data": { "password": password } }));
+    }
+    history.put("secrets/shop/encrypted", format!("{ENCRYPTED}new").into());
+
+    let planned = history.undelete(&shop());
+    assert_eq!(keys_of(&planned.plan), [WEB]);
+    assert_eq!(shortened(&planned.review.superseded), ["secrets/shop/encrypted", "secrets/shop/regenerated"]);
+}
+
+#[test]
+fn an_opaque_value_is_reported_only_where_a_check_needs_it() {
+    for opaque in [format!("{ENCRYPTED}x"), "\0k8s\x07 a newer algorithm".to_owned()] {
+        let mut history = History::default();
+        let checked = [WEB, "persistentvolumeclaims/shop/data", "services/specs/shop/web"];
+        let keys = [&checked[..], &["roles/shop/r", "secrets/shop/s"]].concat();
+        for key in &keys {
+            history.put(key, opaque.clone().into());
+        }
+        let point = history.revision();
+        history.delete_at_once(&keys);
+
+        for planned in [history.undelete(&shop()), history.revert(&shop(), point)] {
+            assert_eq!((planned.plan.steps.len(), shortened(&planned.review.unchecked)), (5, checked.to_vec()));
+        }
+    }
+}
+
+#[test]
+fn a_revert_deletes_no_opaque_object_that_may_have_finalizers() {
+    let mut history = History::default();
+    history.create_all(&["namespaces/shop"]);
+    let point = history.revision();
+    for key in ["secrets/shop/s", "services/specs/shop/web"] {
+        history.put(key, format!("{ENCRYPTED}x").into());
+    }
+
+    let plan = history.revert(&shop(), point).plan;
+    assert_eq!(listed(&plan), ["delete secrets/shop/s"]);
+    assert!(matches!(&plan.skipped[..], [(step, Skip::HiddenFinalizers)] if short(&step.key).starts_with("services")));
+}
