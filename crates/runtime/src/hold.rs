@@ -39,8 +39,8 @@ const NAMES: &[&str] = &[
     "restore.sealed",
     "restore.snapshot-written",
     "snapshot.parts-written",
-    "undelete.protected",
     "undelete.written",
+    "undo.protected",
     "undo.revived",
     // Time limits.
     "member-copy-timeout",

@@ -130,7 +130,7 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
         days = args.days,
         crt = crt.display(),
         key = key_path.display(),
-        dir = quoted(&args.place.dir.display().to_string()),
+        dir = quoted(args.place.dir.as_os_str().as_encoded_bytes()),
     ))
 }
 
@@ -201,7 +201,7 @@ fn issue_client(
         "Created a certificate for {identity}, valid for {days} days:\n\n\
          Try:  {command}",
         days = args.days,
-        command = command([&ca.crt, &crt, &key].map(|path| quoted(&path.display().to_string()))),
+        command = command([&ca.crt, &crt, &key].map(|path| quoted(path.as_os_str().as_encoded_bytes()))),
     ))
 }
 
@@ -218,7 +218,7 @@ impl Ca {
         let key = dir.join("ca.key");
         let read = |path: &Path| {
             std::fs::read_to_string(path).map(|pem| input::trim(&pem).to_owned()).with_context(|| {
-                let dir = quoted(&dir.display().to_string());
+                let dir = quoted(dir.as_os_str().as_encoded_bytes());
                 format!("{}: create a CA first: netsy certs ca --cluster-id ID --dir {dir}", path.display())
             })
         };

@@ -195,14 +195,14 @@ impl NodeArgs {
 
     /// These options as flags, for a suggested follow-up command.
     pub fn as_options(&self) -> String {
-        let mut out = format!("--endpoints {}", quoted(&self.endpoints().join(",")));
+        let mut out = format!("--endpoints {}", quoted(self.endpoints().join(",")));
         if let Ok(Some(TlsFiles { ca, own })) = self.tls_files() {
             if ca.is_none() {
                 out.push_str(" --insecure-skip-tls-verify");
             }
             let (cert, key) = own.map(|own| (own.cert, own.key)).unzip();
             for (name, path) in [("--cacert", ca), ("--cert", cert), ("--key", key)] {
-                out.extend(path.map(|path| format!(" {name} {}", quoted(&path.display().to_string()))));
+                out.extend(path.map(|path| format!(" {name} {}", quoted(path.as_os_str().as_encoded_bytes()))));
             }
         }
         out.extend(self.login.user_flag().map(|name| format!(" --user {}", quoted(&name))));

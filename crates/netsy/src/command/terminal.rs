@@ -27,14 +27,26 @@ pub fn confirms(question: &str) -> anyhow::Result<bool> {
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
-/// Quotes a word for the shell, for commands that users copy.
-pub fn quoted(word: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(&byte);
-    if !word.is_empty() && word.bytes().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+/// Quotes a word for a command that users copy. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
+pub fn quoted(word: impl AsRef<[u8]>) -> String {
+    let word = word.as_ref();
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(byte);
+    let text = String::from_utf8_lossy(word);
+    if !word.is_empty() && word.iter().all(is_plain) {
+        return text.into_owned();
     }
+    if word.iter().all(|byte| (b' '..=b'~').contains(byte)) {
+        return format!("'{}'", text.replace('\'', r"'\''"));
+    }
+    let mut escaped = String::new();
+    for byte in word {
+        if is_plain(byte) {
+            escaped.push(char::from(*byte));
+        } else {
+            escaped += &format!("\\{byte:03o}");
+        }
+    }
+    format!("$'{escaped}'")
 }
 
 /// Formats a Unix time in milliseconds as UTC.
@@ -48,6 +60,20 @@ pub fn format_time(time_ms: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shell_reads_back_every_quoted_word() {
+        let mut words: Vec<Vec<u8>> = vec![vec![], b"$(echo a) `echo b` {c,d} $HOME".to_vec()];
+        for byte in 1..=u8::MAX {
+            words.extend([vec![byte], vec![b'\'', byte, b'7', b'\\'], vec![0xff, byte, b'7', b'\n']]);
+        }
+        let line = words.iter().map(quoted).collect::<Vec<String>>().join(" ");
+        assert!(line.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
+        let script = format!("printf '%s\\0' {line}");
+        let output = std::process::Command::new("bash").env("LC_ALL", "C").arg("-c").arg(script).output().unwrap();
+        words.push(vec![]);
+        assert_eq!(output.stdout, words.join(&0_u8));
+    }
 
     #[test]
     fn times_are_formatted_in_utc() {

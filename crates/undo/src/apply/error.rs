@@ -34,6 +34,11 @@ pub enum ApplyError {
     Unwritable { key: Box<[u8]>, reason: WriteFailure },
     #[error("{} keeps changing: stop whatever writes it, and run the command again", quoted(key))]
     KeepsChanging { key: Box<[u8]> },
+    #[error(
+        "{} was deleted so that its controller sees it as new, and may not be back: pass that key to `netsy undelete`",
+        quoted(key)
+    )]
+    NotRenewed { key: Box<[u8]>, source: Box<Self> },
     #[error("netsy cannot edit its encoding: set its reclaim policy to {policy} with kubectl")]
     UneditableVolume { policy: String },
     #[error("its reclaim policy cannot be set")]

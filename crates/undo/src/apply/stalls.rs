@@ -125,10 +125,12 @@ async fn renew(cluster: &impl Cluster, resource: &str, key: &[u8]) -> Result<()>
 
         // If the key is taken, the object's own controller has created it again, which does as well.
         let put = overwrite(&current, value);
-        return match write(cluster, &Step::new(key, Revision(0), None), Some(put)).await? {
-            Written::At(_) | Written::Changed => Ok(()),
-            Written::Failed(reason) => Err(ApplyError::Unwritable { key: key.into(), reason }),
+        let cause = match write(cluster, &Step::new(key, Revision(0), None), Some(put)).await {
+            Ok(Written::At(_) | Written::Changed) => return Ok(()),
+            Ok(Written::Failed(reason)) => ApplyError::Unwritable { key: key.into(), reason },
+            Err(error) => error,
         };
+        return Err(ApplyError::NotRenewed { key: key.into(), source: cause.into() });
     }
     Err(ApplyError::KeepsChanging { key: key.into() })
 }

@@ -1,10 +1,9 @@
-//! Keeps Kubernetes from destroying disks while an undelete waits for a deletion to cease.
+//! Keeps Kubernetes from destroying disks while a command waits for a deletion to cease.
 
 use super::Prepared;
 use super::cluster::Cluster;
 use super::error::{ApplyError, Result};
 use super::keys::{WRITES_PARALLEL, update};
-use crate::kubernetes::Layout;
 use crate::kubernetes::edit::with_reclaim_policy;
 use crate::kubernetes::volume::{RETAIN, Volume};
 use crate::plan::review::Rescue;
@@ -19,7 +18,7 @@ use tokio::time::{Instant, sleep};
 const BINDING_WAIT_MAX: Duration = Duration::from_secs(40);
 const BINDING_POLL: Duration = Duration::from_millis(500);
 
-/// What an undelete has written before its last plan.
+/// What a command has written before its last plan.
 #[derive(Default)]
 pub struct Protection {
     /// The volumes that were set to `Retain` and still have that policy, each with its earlier policy.
@@ -54,7 +53,6 @@ impl Protection {
         prepared: &Prepared,
         rescue: &Rescue,
         confirmed: &BTreeSet<Box<[u8]>>,
-        layout: &Layout,
         mut report: impl FnMut(ApplyError),
     ) {
         let volumes = &rescue.volumes;
@@ -80,7 +78,7 @@ impl Protection {
             match result {
                 Ok(Some(replaced)) => {
                     self.revived_count += 1;
-                    if layout.resource(&replaced.key) == "namespaces" {
+                    if prepared.plan.layout.resource(&replaced.key) == "namespaces" {
                         self.revived_containers.insert(replaced.key[..].into());
                     }
                 }

@@ -23,7 +23,7 @@ impl Uid {
     }
 
     /// A release's name stands in for the UID of its current record.
-    fn of_release(release: &Release) -> Option<Self> {
+    pub(super) fn of_release(release: &Release) -> Option<Self> {
         Self::of(&format!("{}/{}", release.namespace, release.name))
     }
 }
@@ -50,6 +50,8 @@ pub(crate) struct Facts {
     /// See [`is_transient`].
     pub(crate) is_transient: bool,
     pub(crate) is_owned_by_pod: bool,
+    /// The object is a Job that has not finished.
+    pub(crate) is_running_job: bool,
     /// The object is a finished Job that something deletes without being asked.
     pub(crate) is_spent_job: bool,
     /// See [`Volume::is_released_for_deletion`].
@@ -78,7 +80,7 @@ impl Facts {
         };
 
         match path.resource {
-            JOBS => facts.is_spent_job = decode(value).is_some_and(|job| is_cleaned_up(&job, &object)),
+            JOBS => facts.add_job(value, &object),
             VOLUMES => facts.add_volume(value),
             _ => {}
         }
@@ -95,6 +97,12 @@ impl Facts {
     /// Whether the write of this value has begun the object's deletion, or has followed that beginning.
     pub(crate) fn is_marked(self) -> bool {
         self.is_terminating || self.is_uninstalled
+    }
+
+    fn add_job(&mut self, value: &[u8], object: &Object) {
+        let Some(job) = decode(value) else { return };
+        self.is_running_job = !is_finished(&job);
+        self.is_spent_job = is_cleaned_up(&job, object);
     }
 
     fn add_volume(&mut self, value: &[u8]) {

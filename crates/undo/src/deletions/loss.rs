@@ -1,6 +1,6 @@
 //! The losses of a history. They take memory in proportion to their number, and no temporary space.
 
-use super::facts::Facts;
+use super::facts::{Facts, Uid};
 use super::tracker::Tracker;
 use crate::kubernetes::subject::Subject;
 use netsy_api::ids::{Position, Revision};
@@ -92,10 +92,14 @@ impl Losses {
         }
     }
 
-    /// Whether the subject has the loss's key, or that of a loss that set it off. An exclusion ends that chain.
+    /// Whether the subject has the lost object, or that of a loss that set it off. An exclusion ends that chain.
     pub(crate) fn is_selected(&self, subject: &Subject, loss: &Loss) -> bool {
         let chain = std::iter::successors(Some(loss), |loss| Some(&self.all[loss.cause?]));
-        chain.take_while(|loss| !subject.selection.excludes(&loss.key)).any(|loss| subject.covers(&loss.key))
+        let is_in_release = |facts: Facts| {
+            facts.is_installed && subject.releases.iter().any(|release| Uid::of_release(release) == facts.parent)
+        };
+        let mut chain = chain.take_while(|loss| !subject.selection.excludes(&loss.key));
+        chain.any(|loss| subject.covers(&loss.key) || is_in_release(loss.facts))
     }
 
     /// The loss that set off this one, through any number of others. A loss without a cause is its own root.

@@ -40,6 +40,19 @@ impl Revisions {
     fn contains(self, revision: Revision) -> bool {
         (self.first..=self.last).contains(&revision)
     }
+
+    /// The same revisions in the fewest ranges, in ascending order.
+    pub fn merged(mut ranges: Vec<Self>) -> Vec<Self> {
+        ranges.sort_by_key(|range| range.first);
+        ranges.dedup_by(|next, kept| {
+            let is_adjacent = next.first.0 - 1 <= kept.last.0;
+            if is_adjacent {
+                kept.last = kept.last.max(next.last);
+            }
+            is_adjacent
+        });
+        ranges
+    }
 }
 
 impl fmt::Display for Revisions {

@@ -1,10 +1,12 @@
 //! The earlier keys that a plan brings back, and where their values come from.
 
-use crate::deletions::Deletion;
 use crate::deletions::loss::Losses;
+use crate::deletions::{Deletion, Revisions};
 use crate::kubernetes::VOLUMES;
 use crate::kubernetes::subject::Subject;
 use netsy_api::ids::{Position, Revision};
+use netsy_api::log::Mutation;
+use netsy_backup::scan::{Batch, scan};
 use netsy_backup::{Moment, Point, Result, State, Timeline, Values};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,6 +107,27 @@ impl<'a> Past<'a> {
         // A point inside the commit of a revert rounds down.
         let at = Moment { revision: lost.before.revision.min(state.at.revision), ..lost.before };
         Ok((Self { timeline, first }, State { at, ..state }))
+    }
+
+    /// The keys that were put or deleted in any of these revisions, which must follow the first.
+    pub async fn changed_in(&self, ranges: &[Revisions]) -> Result<BTreeSet<Box<[u8]>>> {
+        let ranges = Revisions::merged(ranges.to_vec());
+        let last = ranges.last().map_or(self.first, |range| range.last);
+
+        let mut keys = BTreeSet::new();
+        let consume = async |batch: Batch| {
+            for row in batch.into_rows() {
+                let (Mutation::Put { key, .. } | Mutation::Delete { key }) = &row.mutation else { continue };
+                let next = ranges.get(ranges.partition_point(|range| range.last < row.revision));
+                if next.is_some_and(|range| range.first <= row.revision) {
+                    keys.insert(key[..].into());
+                }
+            }
+            Ok(())
+        };
+        let produce = async |output| self.timeline.scan_between(self.first, last, &output).await;
+        scan(&self.timeline.progress, produce, consume).await?;
+        Ok(keys)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The command that undoes one change of one key.
 
-use super::difference::differences;
 use super::index::{Index, Record};
-use crate::kubernetes::object::{Object, is_terminating};
+use crate::kubernetes::lifecycle::declared;
+use crate::kubernetes::object::is_terminating;
 use netsy_api::ids::Revision;
 use std::io;
 
@@ -17,25 +17,18 @@ impl Inverse {
     /// For a change from `old` to `new` that followed the revision `before`. `None` if the change leaves nothing to
     /// undo: it wrote the same value, only an object's status, or a further step of a deletion that had begun.
     pub(crate) fn of(old: Option<&[u8]>, new: Option<&[u8]>, before: Revision) -> Option<Self> {
-        let old_object = old.and_then(Object::of);
         let is_deleted = new.is_none_or(is_terminating);
         if is_deleted {
-            let had_begun = old_object.is_some_and(|object| object.is_being_deleted);
+            let had_begun = old.is_some_and(is_terminating);
             return (!had_begun).then_some(Self::Undelete(before));
         }
 
-        let has_effect = match old.zip(new) {
-            Some((old, new)) if old_object.is_some() => !is_only_bookkeeping(old, new),
-            _ => old != new,
+        let has_effect = match old.and_then(declared).zip(new.and_then(declared)) {
+            Some((old, new)) => old != new,
+            None => old != new,
         };
         has_effect.then_some(Self::Revert(before))
     }
-}
-
-/// Values that differ, but cannot be compared, may differ in anything.
-fn is_only_bookkeeping(old: &[u8], new: &[u8]) -> bool {
-    let found = differences(old, new, false);
-    if found.is_empty() { old == new } else { found.iter().all(|difference| difference.is_minor) }
 }
 
 impl Index {

@@ -22,6 +22,8 @@ pub struct Workload {
     pub available: u64,
     /// The Pods of the present template.
     pub(crate) updated: u64,
+    /// The Pods of other templates that the controller has yet to replace.
+    pub outdated: u64,
     /// Why the controller cannot create Pods, if it has recorded that.
     pub failure: Option<String>,
 }
@@ -38,29 +40,34 @@ impl Workload {
         let failure = holding(&object, "ReplicaFailure").and_then(|condition| condition["message"].as_str());
         let failure = failure.map(str::to_owned);
 
-        Some(match resource {
-            DAEMON_SETS => Self {
-                is_observed,
-                desired: count("desiredNumberScheduled"),
-                existing: count("currentNumberScheduled"),
-                available: count("numberAvailable"),
-                updated: count("updatedNumberScheduled"),
-                failure,
-            },
-            _ => Self {
-                is_observed,
-                desired: object["spec"]["replicas"].as_u64().unwrap_or(1),
-                existing: count("replicas"),
-                available: count("availableReplicas"),
-                updated: count("updatedReplicas"),
-                failure,
-            },
-        })
+        let (desired, [existing, available, updated]) = match resource {
+            DAEMON_SETS => (
+                count("desiredNumberScheduled"),
+                ["currentNumberScheduled", "numberAvailable", "updatedNumberScheduled"].map(count),
+            ),
+            _ => (
+                object["spec"]["replicas"].as_u64().unwrap_or(1),
+                ["replicas", "availableReplicas", "updatedReplicas"].map(count),
+            ),
+        };
+        let outdated = if replaces_all_pods(resource, &object["spec"]) { existing.saturating_sub(updated) } else { 0 };
+        Some(Self { is_observed, desired, existing, available, updated, outdated, failure })
     }
 
-    /// Whether as many Pods are available as earlier, or all that are desired now.
+    /// Whether as many Pods are available as earlier, or all that are desired now, and no rollout is under way.
     pub(crate) fn has_recovered(&self, available_earlier: u64) -> bool {
-        self.is_observed && self.available >= available_earlier.min(self.desired)
+        self.is_observed && self.available >= available_earlier.min(self.desired) && self.outdated == 0
+    }
+}
+
+/// Whether the controller gives every Pod the present template without being asked.
+fn replaces_all_pods(resource: &str, spec: &Value) -> bool {
+    let strategy = &spec["updateStrategy"];
+    let is_partitioned = strategy["rollingUpdate"]["partition"].as_u64().is_some_and(|partition| partition > 0);
+    match resource {
+        DEPLOYMENTS => spec["paused"] != true,
+        STATEFUL_SETS | DAEMON_SETS => strategy["type"] != "OnDelete" && !is_partitioned,
+        _ => false,
     }
 }
 
@@ -87,6 +94,11 @@ pub(crate) fn blocks_rollout(pod: &Value, stateful_set: &Value) -> bool {
 /// Whether Kubernetes deletes the Job some time after it has finished.
 pub(crate) fn has_time_to_live(job: &Value) -> bool {
     !job["spec"]["ttlSecondsAfterFinished"].is_null()
+}
+
+/// Whether the value is that of a Job that has not finished.
+pub(crate) fn is_running_job(resource: &str, value: &[u8]) -> bool {
+    resource == JOBS && decode_object(value).is_some_and(|job| !is_finished(&job))
 }
 
 pub(crate) fn is_finished(job: &Value) -> bool {

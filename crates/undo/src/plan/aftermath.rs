@@ -83,9 +83,9 @@ impl Losses {
         marking.min_by_key(|deletion| deletion.before.revision)
     }
 
-    /// The keys outside the subject whose loss the subject's own losses have set off after `point`.
+    /// The keys that the subject has lost after `point` through what it owns, or what its releases have installed.
     pub(crate) fn dependents(&self, subject: &Subject, point: Revision) -> HashSet<&[u8]> {
-        let later = self.all.iter().filter(|loss| loss.cause.is_some() && loss.began.revision > point);
+        let later = self.all.iter().filter(|loss| loss.began.revision > point);
         let dependents = later.filter(|loss| !subject.covers(&loss.key) && self.is_selected(subject, loss));
         dependents.map(|loss| &loss.key[..]).collect()
     }

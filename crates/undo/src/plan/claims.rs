@@ -1,14 +1,15 @@
 //! Whether a PersistentVolumeClaim has its volume. An object can be brought back, but a deleted disk cannot.
 
 use super::review::Review;
-use super::{Action, UndoPlan};
+use super::value::Manner;
+use super::{Action, Step, UndoPlan};
 use crate::deletions::loss::Losses;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::volume::{RETAIN, Volume};
 use crate::kubernetes::{CLAIMS, Layout, NAMESPACES, VOLUMES, decode};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// A claim as it must be after an undelete.
+/// A claim as it must be after an undo.
 #[derive(Clone, Debug)]
 pub struct ExpectedClaim {
     uid: String,
@@ -71,10 +72,10 @@ impl ExpectedClaim {
     }
 }
 
-/// Collects the claims of an undelete and the cluster's volumes, and finds the disks that are in danger.
+/// Collects the claims of a plan and the cluster's volumes, and finds the disks that are in danger.
 pub(crate) struct ClaimReview<'a> {
     layout: &'a Layout,
-    /// The claims that the undelete brings back or saves.
+    /// The claims that the plan brings back or saves.
     claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
     /// The selected claims that are terminating, which the plan may leave as they are.
     marked_claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
@@ -120,7 +121,7 @@ impl<'a> ClaimReview<'a> {
             claim.was_released = released.is_some_and(|released| *released > plan.at.revision);
 
             // Any other claim is back already.
-            let is_in_danger = plan.step_for(key).is_some() || review.survivors.contains(key);
+            let is_in_danger = plan.step_for(key).is_some_and(may_bring_back) || review.survivors.contains(key);
             let is_replaced = review.existing.contains(key);
             match self.volumes.get(volume_key) {
                 _ if !is_in_danger && !is_replaced => {}
@@ -138,15 +139,20 @@ impl<'a> ClaimReview<'a> {
         if may_hide_danger || !review.rescue.volumes.is_empty() {
             for (index, step) in plan.steps.iter().enumerate() {
                 let holds_disk = [NAMESPACES, CLAIMS, VOLUMES].contains(&self.layout.resource(&step.key));
-                if holds_disk && step.action() == Action::Update {
+                if holds_disk && step.action() == Action::Update && may_bring_back(step) {
                     review.rescue.revivals.push(index);
                 }
             }
         }
 
-        review.claims = self.marked_claims;
+        review.claims.append(&mut self.marked_claims);
         review.claims.append(&mut self.claims);
     }
+}
+
+/// Whether the step writes a lost or terminating object. An opaque object may be terminating.
+fn may_bring_back(step: &Step) -> bool {
+    !matches!(step.manner, Manner::Update | Manner::Leave)
 }
 
 #[cfg(test)]

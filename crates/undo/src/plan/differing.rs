@@ -1,12 +1,13 @@
 //! What differs between a live Kubernetes object and its earlier version, and so what a revert must do about it.
 
 use super::value::Manner;
-use super::{Step, UndoPlan};
+use super::{Skip, Step, UndoPlan};
 use crate::kubernetes::controllers::{FIXTURES, ROLLOUT_HISTORY, is_derived};
-use crate::kubernetes::lifecycle::{declared, is_equivalent};
+use crate::kubernetes::lifecycle::{declared, is_equivalent, updated};
 use crate::kubernetes::object::Object;
-use crate::kubernetes::workload::has_time_to_live;
-use crate::kubernetes::{CLAIMS, CRDS, JOBS, KeyPath, NAMESPACES, PLAIN_DATA, decode_object, has_kubernetes_prefix};
+use crate::kubernetes::volume::{RETAIN, Volume};
+use crate::kubernetes::workload::is_running_job;
+use crate::kubernetes::{CLAIMS, CRDS, KeyPath, NAMESPACES, PLAIN_DATA, VOLUMES, has_kubernetes_prefix};
 use netsy_backup::Values;
 use std::io;
 
@@ -22,8 +23,10 @@ pub(super) struct Differing {
     pub(super) is_derived: bool,
     /// The live object is opaque, and of a resource that may have finalizers.
     pub(super) hides_finalizers: bool,
-    /// The object is an absent Job that had not finished, and that Kubernetes deletes once it has.
-    pub(super) may_have_run: bool,
+    /// Why the absent object must not return, unless it is named.
+    pub(super) objection: Option<Skip>,
+    /// The object must be updated, but its two values cannot be combined.
+    pub(super) has_other_encoding: bool,
 }
 
 impl Differing {
@@ -43,11 +46,14 @@ impl Differing {
         let is_derived = sides().any(|side| side.is_derived(path));
         let manner = manner(path, step, earlier.as_ref(), live.as_ref());
         let is_opaque = live.as_ref().is_some_and(|live| live.object.is_none());
-        let expires = path.resource == JOBS
-            && earlier_value.as_deref().and_then(decode_object).is_some_and(|job| has_time_to_live(&job));
-        let may_have_run = expires && live.is_none();
+        let absent_value = earlier_value.as_deref().filter(|_| live.is_none());
+        let objection = absent_value.and_then(|value| objection(path.resource, value));
+        let both_values = earlier_value.as_deref().zip(live_value.as_deref());
+        let has_other_encoding = manner == Some(Manner::Update)
+            && both_values.is_some_and(|(earlier, live)| updated(path.resource, earlier, live).is_none());
         Ok(Some(Self {
-            may_have_run,
+            objection,
+            has_other_encoding,
             earlier: earlier.and_then(|side| side.object),
             live: live.and_then(|side| side.object),
             manner,
@@ -73,6 +79,13 @@ impl Differing {
     pub(super) fn removes(&self) -> bool {
         matches!(self.manner, Some(Manner::Leave | Manner::Replace))
     }
+}
+
+fn objection(resource: &str, earlier: &[u8]) -> Option<Skip> {
+    if resource == VOLUMES {
+        return (Volume::of(earlier)?.policy != RETAIN).then_some(Skip::DiskDeleted);
+    }
+    is_running_job(resource, earlier).then_some(Skip::MayHaveRun)
 }
 
 struct Side<'a> {
@@ -134,7 +147,11 @@ pub(super) fn is_superseded(plan: &UndoPlan, step: &Step, values: &Values) -> io
 
     // A claim has a check of its own.
     let is_exempt = differing.is_derived || path.resource == CLAIMS || ROLLOUT_HISTORY.contains(&path.resource);
-    if is_exempt || differing.manner != Some(Manner::Replace) || FIXTURES.contains(&(path.resource, path.name)) {
+    let is_newer = match (&differing.earlier, &differing.live) {
+        (Some(earlier), Some(live)) => earlier.uid != live.uid && !earlier.is_being_deleted,
+        _ => differing.manner == Some(Manner::Replace) && !FIXTURES.contains(&(path.resource, path.name)),
+    };
+    if is_exempt || !is_newer {
         return Ok(false);
     }
     Ok(!is_equivalent(path.resource, &values.get(&wanted)?, &live))

@@ -53,13 +53,15 @@ impl<'a> Kept<'a> {
         }
     }
 
-    /// The roots, with their containers and their chains of owners, except for what the operator has named.
+    /// The roots that the operator has not named, with their containers and their chains of owners.
     pub(super) fn finish(self) -> BTreeMap<Box<[u8]>, Skip> {
         let layout = &self.subject.layout;
         let mut pending = self.roots;
+        pending.retain(|(key, _)| !self.subject.names(key));
+
         let mut kept = BTreeMap::new();
         while let Some((key, reason)) = pending.pop() {
-            if self.subject.names(&key) || kept.contains_key(&key) {
+            if kept.contains_key(&key) {
                 continue;
             }
 
@@ -68,6 +70,8 @@ impl<'a> Kept<'a> {
             let containers = layout.path(&key).into_iter().flat_map(|path| layout.containers(path));
             let needed = owners.chain(containers.map(Vec::into_boxed_slice));
             pending.extend(needed.map(|needed| (needed, reason.clone())));
+
+            let reason = if self.subject.names(&key) { Skip::NamedHolder } else { reason };
             kept.insert(key, reason);
         }
         kept

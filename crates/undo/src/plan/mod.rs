@@ -63,12 +63,18 @@ pub enum Skip {
     HoldsVolume,
     /// Kubernetes would delete an excluded object along with this one.
     HoldsExcluded,
+    /// Like the two above, for an object that the operator has named.
+    NamedHolder,
+    /// The volume was deleted under a reclaim policy that deletes its disk.
+    DiskDeleted,
     /// The object has a controller, which decides what becomes of it.
     Controlled,
     /// The object must leave, but its value is opaque, and may have finalizers.
     HiddenFinalizers,
-    /// The Job may have finished and expired, and would run again.
+    /// The Job may have finished since the earlier point, and would run again.
     MayHaveRun,
+    /// The object must keep its present status, but that has another encoding than its earlier content.
+    OtherEncoding,
 }
 
 impl UndoPlan {

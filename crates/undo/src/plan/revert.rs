@@ -1,7 +1,7 @@
 //! Plans a revert: the writes that give the selected keys their earlier state. Of a Kubernetes object, that is only
 //! what people have declared.
 
-use super::claims::ExpectedClaim;
+use super::claims::ClaimReview;
 use super::cluster::{self, CurrentState, Planned};
 use super::differing::{Differing, is_superseded};
 use super::kept::Kept;
@@ -14,7 +14,7 @@ use crate::kubernetes::controllers::{ROLLOUT_HISTORY, is_always_transient};
 use crate::kubernetes::helm::Release;
 use crate::kubernetes::selection::{Scope, Selection};
 use crate::kubernetes::subject::Subject;
-use crate::kubernetes::volume::{RETAIN, Volume};
+use crate::kubernetes::volume::Volume;
 use crate::kubernetes::{CLAIMS, PLAIN_DATA, PODS, VOLUMES};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{State, Values};
@@ -70,6 +70,9 @@ struct Draft<'a> {
     review: Review,
     objects: Vec<(Step, Differing)>,
     kept: BTreeMap<Box<[u8]>, Skip>,
+    claims: ClaimReview<'a>,
+    /// The selected claims that exist, with their values.
+    live_claims: Vec<(Box<[u8]>, Vec<u8>)>,
 }
 
 impl<'a> Draft<'a> {
@@ -101,9 +104,17 @@ impl<'a> Draft<'a> {
         let mut scopes: Selection = subject.outer_scopes();
         scopes.scopes.extend(is_wide.then(|| Scope::Prefix(layout.root.as_bytes().to_vec())));
         let mut kept = Kept::new(subject);
+        let mut claims = ClaimReview::new(layout);
+        let mut live_claims = vec![];
         let observe = |current: &KeyValue| {
+            let key = &current.key[..];
+            match layout.resource(key) {
+                CLAIMS if subject.contains(key) => live_claims.push((key.into(), current.value.to_vec())),
+                VOLUMES => claims.add_volume(key, &current.value),
+                _ => {}
+            }
             kept.observe(current);
-            is_compared(&current.key)
+            is_compared(key)
         };
         let point = earlier.at.revision;
         let mut plan = cluster::compare(cluster, &scopes, Planner::new(earlier, layout)?, observe).await?;
@@ -112,7 +123,8 @@ impl<'a> Draft<'a> {
 
         let values = source.values(&plan.wanted_puts(), point).await?;
         let review = Review { unmatched, unused_exclusions, ..Review::default() };
-        let mut draft = Self { subject, plan, values, review, objects: vec![], kept: kept.finish() };
+        let mut draft =
+            Self { subject, plan, values, review, objects: vec![], kept: kept.finish(), claims, live_claims };
         draft.separate_objects()?;
         Ok(draft)
     }
@@ -148,6 +160,7 @@ impl<'a> Draft<'a> {
         let mut skips: Vec<Option<Skip>> = self.objects.iter().map(|(step, own)| self.forbids(step, own)).collect();
         let written = self.written(&selected, &skips)?;
         let returning_containers = self.returning_containers(&selected, &skips);
+        self.review.missing = self.missing_containers(&written);
 
         for (index, (mut step, differing)) in std::mem::take(&mut self.objects).into_iter().enumerate() {
             match differing.manner {
@@ -161,13 +174,15 @@ impl<'a> Draft<'a> {
                     self.plan.steps.push(step);
                 }
                 Some(manner) => self.leave_out(step, manner, skips[index].take())?,
-                // A terminating namespace takes the Pods of a workload that it has not reached yet.
-                None if self.is_in(&returning_containers, &step) => self.expect(&step)?,
-                None => {}
+                None if differing.earlier.is_some_and(|earlier| earlier.is_being_deleted) => {}
+                // Only its status differs. It may have lost its Pods, or an earlier command may have left it without.
+                None => self.expect(&step)?,
             }
         }
 
         self.plan.steps.sort_by(|a, b| a.key.cmp(&b.key));
+        self.add_surviving_claims(&returning_containers);
+        self.claims.finish(&self.plan, None, &mut self.review);
         Ok(Planned { plan: self.plan, values: self.values, review: self.review })
     }
 
@@ -197,13 +212,14 @@ impl<'a> Draft<'a> {
             return Some(reason.clone());
         }
 
+        if differing.has_other_encoding {
+            return Some(Skip::OtherEncoding);
+        }
         if self.subject.names(&step.key) {
             return None;
         }
-        if differing.may_have_run {
-            return Some(Skip::MayHaveRun);
-        }
-        (differing.removes() && differing.hides_finalizers).then_some(Skip::HiddenFinalizers)
+        let hides_finalizers = differing.removes() && differing.hides_finalizers;
+        differing.objection.clone().or(hides_finalizers.then_some(Skip::HiddenFinalizers))
     }
 
     fn returning_containers(&self, selected: &[bool], skips: &[Option<Skip>]) -> HashSet<Vec<u8>> {
@@ -217,9 +233,35 @@ impl<'a> Draft<'a> {
         containers
     }
 
-    fn is_in(&self, containers: &HashSet<Vec<u8>>, step: &Step) -> bool {
+    /// The lost containers that do not return, although some of their objects do.
+    fn missing_containers(&self, written: &[bool]) -> BTreeSet<Vec<u8>> {
         let layout = &self.plan.layout;
-        layout.path(&step.key).is_some_and(|path| layout.containers(path).any(|key| containers.contains(&key)))
+        let mut needed = BTreeSet::new();
+        let mut left = BTreeSet::new();
+        for ((step, differing), is_written) in self.objects.iter().zip(written) {
+            match layout.path(&step.key).filter(|_| differing.returns()) {
+                Some(path) if *is_written => needed.extend(layout.containers(path)),
+                Some(_) if differing.manner == Some(Manner::Restore) => left.extend([step.key.to_vec()]),
+                _ => {}
+            }
+        }
+        &needed & &left
+    }
+
+    /// The controller of a terminating namespace may still delete the claims that it has not reached.
+    fn add_surviving_claims(&mut self, returning_containers: &HashSet<Vec<u8>>) {
+        for (key, value) in std::mem::take(&mut self.live_claims) {
+            let is_known = self.plan.step_for(&key).is_some() || self.review.existing.contains(&key);
+            if !is_known && self.is_in(returning_containers, &key) {
+                self.claims.add_claim(&key, &value);
+                self.review.survivors.push(key);
+            }
+        }
+    }
+
+    fn is_in(&self, containers: &HashSet<Vec<u8>>, key: &[u8]) -> bool {
+        let layout = &self.plan.layout;
+        layout.path(key).is_some_and(|path| layout.containers(path).any(|key| containers.contains(&key)))
     }
 
     /// For each object, whether its step is written. Those are the selected objects that people declare, and whatever
@@ -238,7 +280,7 @@ impl<'a> Draft<'a> {
 
             let parents = self.parents(step, differing)?;
             let has_lost_parent = parents.iter().any(|parent| lost_uids.contains(parent.as_str()));
-            let went_with_container = differing.returns() && self.is_in(&containers, step);
+            let went_with_container = differing.returns() && self.is_in(&containers, &step.key);
             let is_lost_data = differing.manner == Some(Manner::Restore) && self.holds_data(step);
             let returns_by_itself = !has_lost_parent && (went_with_container || (selected[index] && is_lost_data));
 
@@ -278,9 +320,7 @@ impl<'a> Draft<'a> {
         let mut parents: Vec<String> = earlier.owners.iter().map(|owner| owner.uid.clone()).collect();
 
         if self.plan.layout.resource(&step.key) == VOLUMES {
-            // Under another policy the disk went with the volume, which the check of the claim reports.
-            let has_disk = |volume: &Volume| volume.policy == RETAIN || differing.live.is_some();
-            parents.extend(Volume::of(&self.values.get(wanted)?).filter(has_disk).map(|volume| volume.holder));
+            parents.extend(Volume::of(&self.values.get(wanted)?).map(|volume| volume.holder));
         }
         parents.retain(|parent| !parent.is_empty());
         Ok(parents)
@@ -292,6 +332,7 @@ impl<'a> Draft<'a> {
         if manner == Manner::Replace {
             if resource == CLAIMS {
                 self.expect(&step)?;
+                self.review.existing.push(step.key.clone());
             }
             if skip != Some(Skip::HiddenFinalizers) && is_superseded(&self.plan, &step, &self.values)? {
                 self.review.superseded.insert(step.key.clone());
@@ -311,12 +352,11 @@ impl<'a> Draft<'a> {
     fn expect(&mut self, step: &Step) -> io::Result<()> {
         let Some(wanted) = &step.wanted else { return Ok(()) };
         let earlier = self.values.get(wanted)?;
-        let layout = &self.plan.layout;
-        let resource = layout.resource(&step.key);
+        let resource = self.plan.layout.resource(&step.key);
 
         self.review.expect(&step.key, resource, &earlier);
         if resource == CLAIMS {
-            self.review.claims.extend(ExpectedClaim::of(&earlier, layout).map(|claim| (step.key.clone(), claim)));
+            self.claims.add_claim(&step.key, &earlier);
         }
         Ok(())
     }

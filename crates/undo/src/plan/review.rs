@@ -28,7 +28,7 @@ pub struct Review {
     pub before_deletion: Option<Revision>,
     /// Namespaces and definitions that Kubernetes is still emptying, and that the plan does not revive.
     pub terminating: BTreeSet<Vec<u8>>,
-    /// Namespaces and definitions that objects of the plan need, and that neither the plan nor the cluster has.
+    /// Lost namespaces and definitions that objects of the plan need, and that the plan does not bring back.
     pub missing: BTreeSet<Vec<u8>>,
     /// Owners that are neither in the plan nor among the keys that were read from the cluster.
     pub unknown_owners: BTreeSet<Owner>,

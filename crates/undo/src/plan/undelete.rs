@@ -17,7 +17,7 @@ use crate::kubernetes::object::Object;
 use crate::kubernetes::selection::{Scope, Selection, common_prefix_length};
 use crate::kubernetes::subject::Subject;
 use crate::kubernetes::volume::{RETAIN, Volume};
-use crate::kubernetes::workload::WORKLOADS;
+use crate::kubernetes::workload::{WORKLOADS, is_running_job};
 use crate::kubernetes::{CLAIMS, EVENTS, KeyPath, PODS, VOLUMES, has_kubernetes_prefix};
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
@@ -87,8 +87,14 @@ struct Undeleter<'a> {
     recreated: BTreeSet<Box<[u8]>>,
     /// The steps that would overwrite the recreated objects. They are only compared.
     overwrites: Vec<Step>,
-    /// The earlier versions of the subject's workloads, which may lose their Pods without being lost themselves.
+    /// The earlier versions of the subject's workloads that were lost, or whose namespace was.
     workloads: BTreeMap<Box<[u8]>, Version>,
+    /// Those of `workloads` that the cluster has. They may lack their Pods, although the plan does not write them.
+    live_workloads: Vec<Box<[u8]>>,
+    /// The Jobs that are known to have been lost before they finished.
+    interrupted_jobs: HashSet<&'a [u8]>,
+    /// The earlier state's namespaces and definitions.
+    earlier_containers: BTreeSet<Vec<u8>>,
     /// The UIDs of the cluster's objects.
     uids: BTreeSet<String>,
     /// The cluster's namespaces and definitions.
@@ -104,6 +110,11 @@ struct Undeleter<'a> {
 impl<'a> Undeleter<'a> {
     fn new(request: &'a Undelete<'a>, earlier: &State) -> Self {
         let subject = request.subject;
+        let layout = &subject.layout;
+        let all_losses = request.losses.iter().flat_map(|losses| &losses.all);
+        let later_losses = all_losses.filter(|loss| loss.began.revision > earlier.at.revision);
+        let lost_later: HashSet<&[u8]> = later_losses.clone().map(|loss| &loss.key[..]).collect();
+
         let mut undeleter = Self {
             request,
             selected: BTreeMap::new(),
@@ -111,6 +122,14 @@ impl<'a> Undeleter<'a> {
             recreated: BTreeSet::new(),
             overwrites: vec![],
             workloads: BTreeMap::new(),
+            live_workloads: vec![],
+            interrupted_jobs: later_losses.filter(|loss| loss.facts.is_running_job).map(|loss| &loss.key[..]).collect(),
+            earlier_containers: earlier
+                .keys
+                .keys()
+                .filter(|key| layout.is_container(key))
+                .map(|key| key.to_vec())
+                .collect(),
             uids: BTreeSet::new(),
             containers: BTreeSet::new(),
             marked: BTreeSet::new(),
@@ -126,10 +145,6 @@ impl<'a> Undeleter<'a> {
         };
 
         for (key, version) in &earlier.keys {
-            if WORKLOADS.contains(&subject.layout.resource(key)) && subject.contains(key) {
-                undeleter.workloads.insert(key.clone(), *version);
-            }
-
             let is_selected = match lost {
                 Some(lost) => lost.keys.contains_key(key),
                 None => subject.contains(key) || dependents.contains(&key[..]),
@@ -139,6 +154,13 @@ impl<'a> Undeleter<'a> {
                 undeleter.selected.insert(key.clone(), *version);
             } else if is_spare_volume && !subject.selection.excludes(key) {
                 undeleter.spare_volumes.insert(key.clone(), *version);
+            }
+
+            let Some(path) = layout.path(key).filter(|path| WORKLOADS.contains(&path.resource)) else { continue };
+            let was_lost =
+                lost_later.contains(&key[..]) || layout.containers(path).any(|key| lost_later.contains(&key[..]));
+            if was_lost && (is_selected || subject.contains(key)) {
+                undeleter.workloads.insert(key.clone(), *version);
             }
         }
 
@@ -167,13 +189,13 @@ impl<'a> Undeleter<'a> {
         claims.map(|(key, version)| (&key[..], *version))
     }
 
-    fn surviving_workloads(&self) -> impl Iterator<Item = (&[u8], Version)> {
-        self.survivors.iter().filter_map(|key| Some((&key[..], *self.workloads.get(key)?)))
+    fn live_workloads(&self) -> impl Iterator<Item = (&[u8], Version)> {
+        self.live_workloads.iter().map(|key| (&key[..], self.workloads[key]))
     }
 
     /// The versions whose values the review needs, although no step may write them.
     fn versions_to_review(&self) -> impl Iterator<Item = Version> {
-        let expected = self.earlier_claims().chain(self.surviving_workloads()).map(|(_, version)| version);
+        let expected = self.earlier_claims().chain(self.live_workloads()).map(|(_, version)| version);
         expected.chain(self.overwrites.iter().filter_map(|step| step.wanted))
     }
 
@@ -255,6 +277,9 @@ impl<'a> Undeleter<'a> {
         let Some(path) = layout.path(key) else { return };
         if layout.is_container(key) {
             self.containers.insert(key.to_vec());
+        }
+        if self.workloads.contains_key(key) {
+            self.live_workloads.push(key.into());
         }
         let facts = Facts::of(Some(path), &current.value);
         if facts.is_marked() {
@@ -367,6 +392,12 @@ impl<'a> Undeleter<'a> {
                 continue;
             }
 
+            let starts_job = step.action() == Action::Create && is_running_job(layout.resource(&step.key), &value);
+            if starts_job && !self.interrupted_jobs.contains(&step.key[..]) && !subject.names(&step.key) {
+                plan.skipped.push((step, Skip::MayHaveRun));
+                continue;
+            }
+
             review.expect(&step.key, layout.resource(&step.key), &value);
             if let Some(path) = path {
                 needed_containers.extend(layout.containers(path));
@@ -387,7 +418,7 @@ impl<'a> Undeleter<'a> {
             plan.steps.push(step);
         }
 
-        for (key, version) in self.surviving_workloads() {
+        for (key, version) in self.live_workloads() {
             review.expect(key, layout.resource(key), &values.get(&version)?);
         }
         for step in &self.overwrites {
@@ -449,12 +480,8 @@ impl<'a> Undeleter<'a> {
             }
         }
 
-        for key in needed {
-            let is_in_cluster = self.containers.contains(&key);
-            if !is_in_cluster && !is_planned(&key) {
-                review.missing.insert(key);
-            }
-        }
+        let is_lost = |key: &Vec<u8>| self.earlier_containers.contains(key) && !self.containers.contains(key);
+        review.missing = needed.into_iter().filter(|key| is_lost(key) && !is_planned(key)).collect();
     }
 }
 

@@ -46,15 +46,15 @@ impl UndoPlan {
         let earlier = values.get(wanted)?;
         let resource = self.layout.resource(&step.key);
 
-        let edited = match step.manner {
-            Manner::Verbatim | Manner::Leave => None,
-            Manner::Restore => restored(resource, &earlier, live, now()),
-            Manner::Replace => restored(resource, &earlier, None, now()),
-            Manner::Update => live.and_then(|live| updated(resource, &earlier, live)),
-        };
-
-        // No field can be taken from a value that is opaque, or in another encoding.
-        Ok(Some(edited.unwrap_or(earlier)))
+        // An opaque value returns as it was.
+        Ok(Some(match step.manner {
+            Manner::Verbatim | Manner::Leave => earlier,
+            Manner::Restore => restored(resource, &earlier, live, now()).unwrap_or(earlier),
+            Manner::Replace => restored(resource, &earlier, None, now()).unwrap_or(earlier),
+            Manner::Update => live
+                .and_then(|live| updated(resource, &earlier, live))
+                .ok_or_else(|| io::Error::other("the encoding of an object has changed since the plan was made"))?,
+        }))
     }
 }
 

@@ -147,6 +147,11 @@ impl History {
         self.index().preview_revert(subject, at, &Progress::default()).unwrap()
     }
 
+    fn undelete_to(&self, subject: &Subject, to: Revision) -> Planned {
+        let at = Moment { revision: to, time: UnixMillis(0) };
+        self.index().preview_undelete(subject, at, &Progress::default()).unwrap()
+    }
+
     /// Plans an undelete with only a selection.
     fn undelete(&self, subject: &Subject) -> Planned {
         let index = self.index();

@@ -3,6 +3,8 @@
 use super::*;
 use crate::kubernetes::decode;
 use crate::kubernetes::lifecycle::Exit;
+use crate::kubernetes::protobuf::tests::{envelope, message};
+use crate::kubernetes::workload::Workload;
 use crate::plan::Skip;
 
 const WEB: &str = "deployments/shop/web";
@@ -176,6 +178,74 @@ fn a_revert_runs_no_job_again_that_may_have_expired() {
 }
 
 #[test]
+fn a_job_that_finished_after_the_point_does_not_run_again() {
+    let mut history = History::default();
+    let [finished, interrupted] = ["jobs/shop/finished", "jobs/shop/interrupted"];
+    history.create_all(&[finished, interrupted]);
+    let point = history.revision();
+    history.patch(finished, json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } }));
+    history.patch(interrupted, json!({ "status": { "active": 1 } }));
+    history.delete_at_once(&[finished, interrupted]);
+
+    assert_eq!(keys_of(&history.undelete(&shop()).plan), [finished, interrupted]);
+    assert_eq!(keys_of(&history.undelete_to(&shop(), point).plan), [interrupted]);
+    assert_eq!(keys_of(&history.undelete_to(&named(finished), point).plan), [finished]);
+    assert!(history.revert(&shop(), point).plan.steps.is_empty());
+}
+
+#[test]
+fn a_second_run_still_expects_the_workloads() {
+    let mut history = History::default();
+    let other = "deployments/other/web";
+    for key in [WEB, other] {
+        history.create(key, json!({ "status": { "availableReplicas": 1 } }));
+    }
+    let point = history.revision();
+    history.delete(WEB);
+    history.create_all(&[WEB]);
+
+    let subject = everything();
+    for planned in [history.undelete(&subject), history.undelete_to(&subject, point), history.revert(&subject, point)] {
+        assert!(planned.plan.steps.is_empty());
+        assert_eq!(shortened(planned.review.workloads.keys()), [WEB]);
+    }
+}
+
+#[test]
+fn only_a_rollout_that_needs_nobody_must_finish() {
+    let partitioned = json!({ "updateStrategy": { "rollingUpdate": { "partition": 1 } } });
+    for (resource, spec, has_recovered) in [
+        ("deployments", json!({}), false),
+        ("deployments", json!({ "paused": true }), true),
+        ("statefulsets", json!({}), false),
+        ("statefulsets", partitioned, true),
+        ("statefulsets", json!({ "updateStrategy": { "type": "OnDelete" } }), true),
+        ("replicasets", json!({}), true),
+    ] {
+        let status = json!({ "replicas": 1, "availableReplicas": 1 });
+        let object = json!({ "apiVersion": "v1", "kind": "K", "metadata": {}, "spec": spec, "status": status });
+        let workload = Workload::of(resource, object.to_string().as_bytes()).unwrap();
+        assert_eq!(workload.has_recovered(1), has_recovered, "{resource} {spec}");
+    }
+}
+
+#[test]
+fn an_undelete_reports_a_newer_namespace_or_default_account_that_lacks_something() {
+    let keys = ["namespaces/shop", "serviceaccounts/shop/default"];
+    for (fields, expected) in [(json!({}), &[][..]), (json!({ "metadata": { "labels": { "a": "b" } } }), &keys)] {
+        let mut history = History::default();
+        for key in keys {
+            history.create(key, fields.clone());
+        }
+        history.delete_at_once(&keys);
+        for key in keys {
+            history.create(key, json!({ "metadata": { "uid": "newer" } }));
+        }
+        assert_eq!(shortened(&history.undelete(&shop()).review.superseded), expected);
+    }
+}
+
+#[test]
 fn an_object_leaves_as_kubectl_makes_it_leave() {
     let exit = |resource: &str, fields: Value| {
         let mut object = json!({ "apiVersion": "v1", "kind": "K", "metadata": {} });
@@ -261,4 +331,46 @@ fn a_revert_deletes_no_opaque_object_that_may_have_finalizers() {
     let plan = history.revert(&shop(), point).plan;
     assert_eq!(listed(&plan), ["delete secrets/shop/s"]);
     assert!(matches!(&plan.skipped[..], [(step, Skip::HiddenFinalizers)] if short(&step.key).starts_with("services")));
+}
+
+#[test]
+fn an_object_in_another_encoding_is_not_given_its_earlier_status() {
+    let mut history = History::default();
+    let key = "services/specs/shop/web";
+    history.create(key, json!({ "metadata": { "uid": "web" }, "spec": { "type": "NodePort" } }));
+    let point = history.revision();
+    let protobuf = envelope("Service", &message(&[(1, b"web"), (5, b"web")]), b"");
+    history.put(key, String::from_utf8(protobuf).unwrap().into());
+
+    let plan = history.revert(&named(key), point).plan;
+    assert!(plan.steps.is_empty() && matches!(&plan.skipped[..], [(_, Skip::OtherEncoding)]));
+}
+
+#[test]
+fn a_revert_rescues_the_volumes_of_exactly_the_claims_that_are_in_danger() {
+    let mut history = History::default();
+    history.create_all(&["namespaces/shop"]);
+    for name in ["deleted", "marked", "unreached"] {
+        let claim = json!({ "metadata": { "uid": name }, "spec": { "volumeName": name } });
+        let volume = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete", "claimRef": { "uid": name } } });
+        history.create(&format!("persistentvolumeclaims/shop/{name}"), claim);
+        history.create(&format!("persistentvolumes/{name}"), volume);
+    }
+    let point = history.revision();
+    let rescued = |history: &History, subject: &Subject| {
+        shortened(history.revert(subject, point).review.rescue.volumes.keys())
+            .join(" ")
+            .replace("persistentvolumes/", "")
+    };
+
+    let unreached = "persistentvolumeclaims/shop/unreached";
+    history.patch(unreached, json!({ "metadata": { "labels": { "a": "b" } } }));
+    assert_eq!(rescued(&history, &named(unreached)), "");
+
+    history.delete("persistentvolumeclaims/shop/deleted");
+    history.mark("persistentvolumeclaims/shop/marked");
+    assert_eq!(rescued(&history, &shop()), "deleted marked");
+
+    history.mark("namespaces/shop");
+    assert_eq!(rescued(&history, &shop()), "deleted marked unreached");
 }

@@ -33,13 +33,13 @@ fn swept_database(policy: &str) -> (History, Revision) {
 #[test]
 fn a_root_selects_all_that_its_deletion_took() {
     let (history, point) = swept_database("Retain");
-    let at = Moment { revision: point, time: UnixMillis(0) };
     let all = [DEFINITION, DB, JOB, CLAIM, VOLUME, PASSWORD, SET];
 
     for (root, expected) in [(DEFINITION, &all[..]), (DB, &all[1..]), (SET, &[CLAIM, VOLUME, SET])] {
         let subject = named(root);
-        let at_point = history.index().preview_undelete(&subject, at, &Progress::default()).unwrap();
-        for planned in [history.undelete(&subject), at_point, history.revert(&subject, point)] {
+        for planned in
+            [history.undelete(&subject), history.undelete_to(&subject, point), history.revert(&subject, point)]
+        {
             assert_eq!(keys_of(&planned.plan), expected, "{root}");
             assert_eq!(planned.review.claims.len(), 1, "{root}");
         }
@@ -144,4 +144,37 @@ fn a_pruned_record_sets_off_nothing() {
     history.pause(60);
     history.delete("clusterroles/web");
     assert_eq!(history.deletions().len(), 2);
+}
+
+#[test]
+fn a_release_selects_an_object_that_was_deleted_without_helm() {
+    let mut history = History::default();
+    history.create("secrets/shop/sh.helm.release.v1.web.v1", status("deployed"));
+    install(&mut history, "deployments/shop/web", "web");
+    install(&mut history, "deployments/shop/api", "api");
+    history.create_controlled("replicasets/shop/web-1", "deployments/shop/web");
+    let point = history.revision();
+    for key in ["deployments/shop/web", "deployments/shop/api", "replicasets/shop/web-1"] {
+        history.delete(key);
+    }
+
+    let subject = release("web");
+    for planned in [history.undelete(&subject), history.undelete_to(&subject, point), history.revert(&subject, point)] {
+        assert_eq!(keys_of(&planned.plan), ["deployments/shop/web", "replicasets/shop/web-1"]);
+    }
+}
+
+#[test]
+fn an_object_that_returns_without_its_namespace_is_reported() {
+    let mut history = History::default();
+    let aggregated = "example.org/things/shop/a";
+    history.create_all(&["namespaces/shop", PASSWORD, aggregated]);
+    let point = history.revision();
+    history.delete_at_once(&["namespaces/shop", PASSWORD, aggregated]);
+
+    for (subject, expected) in [(named(PASSWORD), &["namespaces/shop"][..]), (namespaces(&["shop"]), &[])] {
+        for planned in [history.undelete(&subject), history.revert(&subject, point)] {
+            assert_eq!(Vec::from_iter(planned.review.missing.iter().map(|key| short(key))), expected);
+        }
+    }
 }

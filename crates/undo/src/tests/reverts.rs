@@ -78,3 +78,35 @@ fn a_revert_keeps_the_namespace_of_an_excluded_object() {
     assert_eq!(listed(&plan), ["delete configmaps/shop/new"]);
     assert!(matches!(&plan.skipped[..], [(step, Skip::HoldsExcluded)] if short(&step.key) == "namespaces/shop"));
 }
+
+#[test]
+fn naming_an_owner_or_a_namespace_does_not_give_up_its_claims() {
+    let mut history = History::default();
+    history.create_all(&["configmaps/other/old"]);
+    let point = history.revision();
+    history.create_all(&["namespaces/shop", "statefulsets/shop/pg"]);
+    history.create_controlled(CLAIM, "statefulsets/shop/pg");
+
+    for key in ["namespaces/shop", "statefulsets/shop/pg"] {
+        let mut subject = namespaces(&[]);
+        subject.selection.scopes.push(Scope::Key(format!("{ROOT}{key}").into()));
+        let plan = history.revert(&subject, point).plan;
+        assert!(plan.steps.is_empty() && matches!(&plan.skipped[..], [(_, Skip::NamedHolder)]), "{key}");
+
+        subject.selection.scopes.push(Scope::Key(format!("{ROOT}{CLAIM}").into()));
+        assert_eq!(keys_of(&history.revert(&subject, point).plan).len(), 2, "{key}");
+    }
+}
+
+#[test]
+fn a_volume_whose_disk_was_deleted_returns_only_if_it_is_named() {
+    let mut history = History::default();
+    bind(&mut history, "Delete");
+    let point = history.revision();
+    history.delete_at_once(&[CLAIM, VOLUME]);
+
+    let plan = history.revert(&everything(), point).plan;
+    assert_eq!(keys_of(&plan), [CLAIM]);
+    assert!(matches!(&plan.skipped[..], [(_, Skip::DiskDeleted)]));
+    assert_eq!(keys_of(&history.revert(&named(VOLUME), point).plan), [VOLUME]);
+}

@@ -2,29 +2,9 @@
 
 use crate::command::node_client::NodeArgs;
 use crate::command::source::SourceArgs;
+use crate::command::terminal::quoted;
 use netsy_api::ids::Revision;
 use netsy_undo::{Inverse, Layout, Revisions, Scope, Subject};
-
-/// One word for a shell. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
-fn quoted(word: &[u8]) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/.-_:".contains(byte);
-    let text = String::from_utf8_lossy(word);
-    if !word.is_empty() && word.iter().all(is_plain) {
-        return text.into_owned();
-    }
-    if word.iter().all(|byte| (b' '..=b'~').contains(byte)) {
-        return format!("'{}'", text.replace('\'', r"'\''"));
-    }
-    let mut escaped = String::new();
-    for byte in word {
-        if is_plain(byte) {
-            escaped.push(char::from(*byte));
-        } else {
-            escaped += &format!("\\{byte:03o}");
-        }
-    }
-    format!("$'{escaped}'")
-}
 
 /// With `=`, a value that starts with a dash does not pass for a flag.
 fn flag(name: &str, value: &[u8]) -> String {
@@ -33,7 +13,7 @@ fn flag(name: &str, value: &[u8]) -> String {
 
 /// A kubectl command for the object that has this key.
 pub fn kubectl(verb: &str, key: &[u8], layout: &Layout) -> String {
-    let arguments: Vec<String> = layout.kubectl_arguments(key).iter().map(|word| quoted(word.as_bytes())).collect();
+    let arguments: Vec<String> = layout.kubectl_arguments(key).iter().map(quoted).collect();
     format!("kubectl {verb} {}", arguments.join(" "))
 }
 
@@ -47,6 +27,11 @@ pub struct Commands {
 impl Commands {
     pub fn new(source: &SourceArgs, etcd_prefix: &str) -> Self {
         Self::for_node(source, &source.node, etcd_prefix)
+    }
+
+    /// The commands read the bucket that the node reports.
+    pub fn for_own_bucket(node: &NodeArgs, etcd_prefix: &str) -> Self {
+        Self { source_flags: node.as_options(), etcd_prefix: etcd_prefix.to_owned() }
     }
 
     pub(super) fn for_node(source: &SourceArgs, node: &NodeArgs, etcd_prefix: &str) -> Self {
@@ -80,8 +65,11 @@ impl Commands {
         }
     }
 
-    /// Reverts what the subject's keys went through after one revision and up to another.
-    pub fn revert_between(&self, subject: &Subject, to: Revision, until: Revision) -> Option<String> {
+    /// Reverts the subject's keys that were written in these ascending revisions. `None` also without any.
+    pub fn revert_writes(&self, subject: &Subject, writes: &[Revisions]) -> Option<String> {
+        let to = writes.first()?.first.0 - 1;
+        let ranges = writes.iter().map(Revisions::to_string).collect::<Vec<_>>().join(",");
+
         let mut flags = vec![];
         let mut names = vec![];
         for scope in &subject.selection.scopes {
@@ -90,7 +78,6 @@ impl Commands {
                 Scope::Key(key) => names.push(quoted(key)),
             }
         }
-        flags.extend(subject.selection.excluded.iter().map(|prefix| flag("--exclude", prefix)));
         flags.extend(subject.releases.first().map(|release| flag("--namespace", release.namespace.as_bytes())));
         flags.extend(subject.releases.iter().map(|release| flag("--release", release.name.as_bytes())));
 
@@ -100,15 +87,19 @@ impl Commands {
             if has_only_namespaces {
                 flags.push(flag("--namespace", name.as_bytes()));
             } else {
-                names.push(quoted(format!("namespace/{name}").as_bytes()));
+                names.push(quoted(format!("namespace/{name}")));
             }
         }
-        names.extend(subject.crds.iter().map(|name| quoted(format!("crd/{name}").as_bytes())));
+        names.extend(subject.crds.iter().map(|name| quoted(format!("crd/{name}"))));
 
         if !names.is_empty() {
             flags.push(format!("-- {}", names.join(" ")));
         }
-        self.command(&format!("revert --to={to} --until={until}"), subject.named_scopes().first()?, flags.join(" "))
+        self.command(
+            &format!("revert --to={to} --changed-in={ranges}"),
+            subject.named_scopes().first()?,
+            flags.join(" "),
+        )
     }
 
     /// Prints a Kubernetes object as it was at a revision.
@@ -151,20 +142,6 @@ fn select(scope: &Scope) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_shell_reads_back_every_quoted_word() {
-        let mut words: Vec<Vec<u8>> = vec![vec![], b"$(echo a) `echo b` {c,d} $HOME".to_vec()];
-        for byte in 1..=u8::MAX {
-            words.extend([vec![byte], vec![b'\'', byte, b'7', b'\\'], vec![0xff, byte, b'7', b'\n']]);
-        }
-        let line = words.iter().map(|word| quoted(word)).collect::<Vec<String>>().join(" ");
-        assert!(line.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
-        let script = format!("printf '%s\\0' {line}");
-        let output = std::process::Command::new("bash").env("LC_ALL", "C").arg("-c").arg(script).output().unwrap();
-        words.push(vec![]);
-        assert_eq!(output.stdout, words.join(&0_u8));
-    }
 
     #[test]
     fn no_key_passes_for_a_flag_or_is_cut_short() {

@@ -8,22 +8,38 @@ use netsy_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse,
 };
+use netsy_api::ids::Revision;
 use netsy_api::operator::{UsageRequest, UsageResponse};
 use netsy_api::plan::{WritePlanRequest, WritePlanResponse};
 use netsy_node::PrefixQuota;
 use netsy_node::report::ClusterStatus;
-use netsy_undo::{Cluster, ClusterError};
+use netsy_undo::{Cluster, ClusterError, Revisions};
+use std::cell::RefCell;
 
 const WRITE_PLAN: &str = "/netsy.plan.Plans/WritePlan";
 
 pub struct Connection<'a> {
     pub node: Connected,
     args: &'a NodeArgs,
+    /// The revisions of the writes that were made over this connection.
+    writes: RefCell<Vec<Revisions>>,
 }
 
 impl<'a> Connection<'a> {
     pub async fn open(args: &'a NodeArgs) -> anyhow::Result<Self> {
-        Ok(Self { node: args.connect().await?.accepting_largest_values(), args })
+        Ok(Self { node: args.connect().await?.accepting_largest_values(), args, writes: RefCell::default() })
+    }
+
+    pub fn into_writes(self) -> Vec<Revisions> {
+        self.writes.into_inner()
+    }
+
+    /// Notes a write that took `count` revisions, up to `last`.
+    fn note_write(&self, last: i64, count: usize) {
+        if count > 0 {
+            let first = Revision(last + 1 - count as i64);
+            self.writes.borrow_mut().push(Revisions { first, last: Revision(last) });
+        }
     }
 
     /// Whether the cluster can commit many keys at once. An empty plan writes nothing.
@@ -41,19 +57,30 @@ impl Cluster for Connection<'_> {
     }
 
     async fn put(&self, request: &PutRequest) -> Result<PutResponse, ClusterError> {
-        self.node.call("/etcdserverpb.KV/Put", request).await.map_err(classify)
+        let response: PutResponse = self.node.call("/etcdserverpb.KV/Put", request).await.map_err(classify)?;
+        self.note_write(response.header.unwrap_or_default().revision, 1);
+        Ok(response)
     }
 
     async fn delete_range(&self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, ClusterError> {
-        self.node.call("/etcdserverpb.KV/DeleteRange", request).await.map_err(classify)
+        let response: DeleteRangeResponse =
+            self.node.call("/etcdserverpb.KV/DeleteRange", request).await.map_err(classify)?;
+        self.note_write(response.header.unwrap_or_default().revision, usize::from(response.deleted > 0));
+        Ok(response)
     }
 
     async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, ClusterError> {
-        self.node.call("/etcdserverpb.KV/Txn", request).await.map_err(classify)
+        let response: TxnResponse = self.node.call("/etcdserverpb.KV/Txn", request).await.map_err(classify)?;
+        self.note_write(response.header.unwrap_or_default().revision, usize::from(response.succeeded));
+        Ok(response)
     }
 
     async fn write_plan(&self, request: &WritePlanRequest) -> Result<WritePlanResponse, ClusterError> {
-        self.node.upload(WRITE_PLAN, request).await.map_err(classify)
+        let response: WritePlanResponse = self.node.upload(WRITE_PLAN, request).await.map_err(classify)?;
+        if request.skip_conflicts || response.conflicts.is_empty() {
+            self.note_write(response.revision, request.writes.len().saturating_sub(response.conflicts.len()));
+        }
+        Ok(response)
     }
 
     async fn status(&self) -> Result<StatusResponse, ClusterError> {

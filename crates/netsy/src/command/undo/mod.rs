@@ -7,22 +7,21 @@ mod read;
 mod recovery;
 pub(crate) mod report;
 pub mod revert;
+mod run;
 pub mod undelete;
 
 use super::history::value_view::ChangeViewArgs;
 use super::output::text;
-use super::progress;
 use super::source::shell::Commands;
 use super::source::subject::SubjectArgs;
 use super::source::{Source, SourceArgs};
 use crate::config::values;
-use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use connection::Connection;
 use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
-use netsy_undo::{IfOutdated, Planned, Prepared, Release, Review, Scope, Selection, Subject, UndoPlan, Written};
+use netsy_undo::{Planned, Prepared, Release, Review, Scope, Selection, Subject, UndoPlan};
 use std::ffi::OsString;
 use std::io::Write;
 use std::time::Duration;
@@ -57,13 +56,6 @@ pub struct UndoArgs {
     view: ChangeViewArgs,
     #[command(flatten)]
     pub source: SourceArgs,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Confirmation {
-    Needed,
-    /// The operator has confirmed a plan that had all these keys.
-    Given,
 }
 
 impl UndoArgs {
@@ -171,39 +163,6 @@ impl UndoArgs {
     pub fn confirm(&self) -> anyhow::Result<()> {
         ensure!(self.yes || confirmed()?, "nothing was changed by this plan; confirm with y, or pass --yes");
         Ok(())
-    }
-
-    /// Asks, and writes. Returns the result of each step; `None` for a dry run and for an empty plan.
-    pub fn apply(
-        &self,
-        prepared: &Prepared,
-        if_outdated: IfOutdated,
-        confirmation: Confirmation,
-    ) -> anyhow::Result<Option<Vec<Written>>> {
-        if prepared.plan.steps.is_empty() {
-            return Ok(None);
-        }
-
-        let has_space = progress::run(async |_| match prepared.shortage(&self.connect().await?).await? {
-            Some(shortage) => bail!(report::shortage(&shortage)),
-            None => Ok(()),
-        });
-        if self.dry_run {
-            // A dry run succeeds with any plan, so that scripts can list it.
-            if let Err(error) = has_space {
-                logs::on_stderr(&format!("warning: {error:#}"));
-            }
-            return Ok(None);
-        }
-        has_space?;
-
-        if confirmation == Confirmation::Needed {
-            self.confirm()?;
-        }
-        progress::run(async |progress| {
-            let written = prepared.write(&self.connect().await?, if_outdated, progress).await;
-            written.map(Some).map_err(|error| report::with_remedy(error, prepared))
-        })
     }
 }
 

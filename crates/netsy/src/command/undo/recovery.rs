@@ -7,12 +7,8 @@ use crate::command::source::shell::{Commands, kubectl};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, ensure};
-use netsy_api::etcdserverpb::RangeRequest;
-use netsy_api::ids::Revision;
 use netsy_api::printable::escaped;
-use netsy_undo::{
-    ClaimFault, Cluster, ExpectedClaim, Layout, Prepared, Review, Rollout, Scope, Shortfall, Skip, Subject, UndoPlan,
-};
+use netsy_undo::{ClaimFault, ExpectedClaim, Layout, Prepared, Review, Rollout, Scope, Shortfall, Skip, UndoPlan};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What must hold in the end, over all the plans of one command.
@@ -21,8 +17,6 @@ pub struct Recovery {
     pub claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
     workloads: BTreeMap<Box<[u8]>, u64>,
     unchecked: BTreeSet<Box<[u8]>>,
-    /// The cluster's revision before the first plan that was written, and a key of that plan.
-    start: Option<(Revision, Box<[u8]>)>,
 }
 
 impl Recovery {
@@ -30,26 +24,6 @@ impl Recovery {
         self.claims.extend(review.claims.clone());
         self.workloads.extend(review.workloads.clone());
         self.unchecked.extend(review.unchecked.clone());
-    }
-
-    pub fn note_written(&mut self, plan: &UndoPlan) {
-        if let (None, Some(step)) = (&self.start, plan.steps.first()) {
-            self.start = Some((plan.cluster_revision, step.key.clone()));
-        }
-    }
-
-    /// Prints the command that undoes the plans that have just been written.
-    pub fn print_reversal(&self, undo: &UndoArgs, subject: &Subject) -> anyhow::Result<()> {
-        let Some((start, key)) = &self.start else { return Ok(()) };
-        let request = RangeRequest { key: key.to_vec().into(), count_only: true, ..Default::default() };
-        let response = progress::run(async |_| Ok(undo.connect().await?.range(&request).await?))
-            .context("the plan was written, but the cluster no longer responds")?;
-
-        let until = Revision(response.header.unwrap_or_default().revision);
-        match undo.commands().revert_between(subject, *start, until) {
-            Some(command) => say(&format!("To undo this: {command}\n")),
-            None => Ok(()),
-        }
     }
 
     /// Reports and returns the claims that are terminating, or lack their volumes.
@@ -123,6 +97,14 @@ fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Comma
         faults.push((&key[..], fault));
     }
 
+    for key in &review.missing {
+        let undelete = commands.undelete(&Scope::Key(key.clone()), point).unwrap_or_default();
+        faults.push((
+            &key[..],
+            format!("objects of the plan belong to it, but it was deleted. To get it back: {undelete}"),
+        ));
+    }
+
     for (step, skip) in &plan.skipped {
         let fault = match skip {
             Skip::AddressTaken { .. } => format!(
@@ -131,8 +113,18 @@ fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Comma
                 report::reason(skip),
                 commands.get_manifest(&step.key, point).unwrap_or_default()
             ),
+            Skip::OtherEncoding => format!(
+                "{}. Pass its manifest to `kubectl replace -f -`. To get the manifest: {}",
+                report::reason(skip),
+                commands.get_manifest(&step.key, point).unwrap_or_default()
+            ),
             Skip::HiddenFinalizers => format!(
                 "{}. Run `{}`, and then this command again",
+                report::reason(skip),
+                kubectl("delete", &step.key, &plan.layout)
+            ),
+            Skip::NamedHolder => format!(
+                "{}. If that is intended, run `{}`, and then this command again",
                 report::reason(skip),
                 kubectl("delete", &step.key, &plan.layout)
             ),
@@ -158,6 +150,9 @@ fn lack(shortfall: &Shortfall<'_>, layout: &Layout) -> String {
             "its controller has not observed it: check that kube-controller-manager runs".to_owned()
         }
         Some(now) if now.existing == 0 => "it has no Pods".to_owned(),
+        Some(now) if now.outdated > 0 => {
+            format!("it still has {} of another version", count(now.outdated as usize, "Pod"))
+        }
         Some(now) => {
             format!("{} available, and earlier {}", count(now.available as usize, "Pod"), shortfall.available_earlier)
         }

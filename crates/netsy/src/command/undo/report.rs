@@ -22,11 +22,14 @@ pub fn reason(skip: &Skip) -> String {
         Skip::Leased => "it was attached to a lease, like a lock: name the key to write it".to_owned(),
         Skip::HoldsVolume => "a disk may depend on it: name the key to write it".to_owned(),
         Skip::HoldsExcluded => "Kubernetes would delete an excluded object with it".to_owned(),
-        Skip::MayHaveRun => "it may have finished and expired: name the key to run it again".to_owned(),
+        Skip::NamedHolder => "Kubernetes would delete a claim or an excluded object with it".to_owned(),
+        Skip::DiskDeleted => "its reclaim policy deletes its disk: name the key if the disk exists".to_owned(),
+        Skip::MayHaveRun => "it may have finished since: name the key to run it again".to_owned(),
         Skip::Controlled => "its controller manages it: name the key to write it".to_owned(),
         Skip::HiddenFinalizers => {
             "it must be deleted, but its value does not decode, and may have finalizers".to_owned()
         }
+        Skip::OtherEncoding => "Kubernetes stores it in another encoding now".to_owned(),
         Skip::AddressTaken { address, holder } => {
             format!("{} has its {} now", text(holder), escaped(address.as_bytes()))
         }
@@ -95,7 +98,7 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
         keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
         keys(&review.created_later).map(|keys| format!("the plan lacks {keys}, created after its point: {later}")),
         keys(&review.missing)
-            .map(|keys| format!("objects of the plan need {keys}, which the cluster lacks: add --namespace or --crd")),
+            .map(|keys| format!("objects of the plan need the deleted {keys}, so the command will fail: add --namespace or --crd")),
         (!review.unknown_owners.is_empty()).then(|| {
             format!(
                 "the plan lacks the owners {}: if one is gone or has a new UID, Kubernetes deletes its dependents again",

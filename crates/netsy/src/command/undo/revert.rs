@@ -1,8 +1,9 @@
 //! `netsy revert`.
 
 use super::read::LiveCluster;
-use super::recovery::{Recovery, announce_next_plan};
-use super::{Confirmation, UndoArgs, listing, report};
+use super::recovery::announce_next_plan;
+use super::run::Run;
+use super::{UndoArgs, listing};
 use crate::command::output::{count, text};
 use crate::command::progress;
 use crate::command::source::{self, point, subject};
@@ -10,14 +11,12 @@ use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use netsy_api::ids::Revision;
 use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
 use netsy_undo::{
-    Action, DeletionReader, IfOutdated, Past, Planned, Prepared, ProblemReason, Revert, Review, Scope, Subject,
-    UndeleteTarget, Written, plan_revert,
+    Action, DeletionReader, IfOutdated, Past, Planned, Prepared, ProblemReason, Revert, Review, Revisions, Scope,
+    Subject, UndeleteTarget, Written, plan_revert,
 };
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -36,59 +35,64 @@ pub struct RevertArgs {
     /// A revision, a time like 08:50 or 2027-01-05T10:00Z, or "15m ago".
     #[arg(long, visible_alias = "at", value_name = "POINT", value_parser = point::parse)]
     to: Point,
-    /// Revert only the keys that changed between --to and this revision.
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    until: Option<i64>,
+    /// Revert only the keys that were written in these revisions. Takes several ranges, separated by commas.
+    #[arg(long, value_name = "FIRST..LAST", value_delimiter = ',', value_parser = point::parse_range)]
+    changed_in: Vec<Revisions>,
     #[command(flatten)]
     undo: UndoArgs,
 }
 
 pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
+    Run::of(&args.undo, |run| plan_and_write(args, run))
+}
+
+fn plan_and_write(args: &RevertArgs, run: &mut Run<'_>) -> anyhow::Result<()> {
     let undo = &args.undo;
     let mut to = args.to;
-    let mut recovery = Recovery::default();
-    let mut revived = BTreeSet::new();
-
     for _ in 0..PLANS_MAX {
-        let (subject, prepared, review) = propose(args, to)?;
-        present(undo, &subject, &prepared, &review)?;
+        let (subject, prepared, review) = propose(args, to, run)?;
+        to = Point::Revision(prepared.plan.at.revision);
+        run.recovery.add(&review);
 
-        // A key that is written all the time would outdate every plan.
-        let written = undo.apply(&prepared, IfOutdated::WriteOthers, Confirmation::Needed)?.unwrap_or_default();
-        if undo.dry_run {
-            return Ok(());
-        }
-        recovery.add(&review);
-        recovery.note_written(&prepared.plan);
-
-        let revived_before = revived.len();
-        revived.extend(prepared.revived_containers(&written)?);
-        let has_created = prepared.plan.steps.iter().any(|step| step.action() == Action::Create);
-        let may_be_swept = revived.len() > revived_before || (has_created && !revived.is_empty());
-        if may_be_swept {
-            announce_next_plan()?;
-            std::thread::sleep(SWEEP_QUIET);
-            to = Point::Revision(prepared.plan.at.revision);
+        if run.protect_volumes(&prepared, &review, |run| present(run, &subject, &prepared, &review))? {
+            await_sweep(run);
             continue;
         }
 
-        // Every check reports its findings before the first failure ends the command.
-        recovery.print_reversal(undo, &subject)?;
-        let keys_checked = check_keys(undo, &subject, &prepared, &review, &written);
-        let faults = recovery.claim_faults(undo, &subject.layout)?;
-        let recovered = recovery.check(undo, &prepared, &review, &revived);
+        // A key that is written all the time would outdate every plan.
+        present(run, &subject, &prepared, &review)?;
+        let written = run.apply(&prepared, IfOutdated::WriteOthers)?;
+        if undo.dry_run {
+            return Ok(());
+        }
 
-        ensure!(faults.is_empty(), "the data of {} is lost or in danger: see above", count(faults.len(), "claim"));
-        return keys_checked.and(recovered);
+        let has_created = prepared.plan.steps.iter().any(|step| step.action() == Action::Create);
+        let has_revived = run.note_revivals(&prepared, &written)?;
+        if has_revived || (has_created && !run.revived_containers().is_empty()) {
+            announce_next_plan()?;
+            await_sweep(run);
+            continue;
+        }
+
+        run.print_reversal(&subject)?;
+        let keys_checked = check_keys(undo, &subject, &prepared, &review, &written);
+        return run.finish(&prepared, &review, keys_checked);
     }
     bail!("Kubernetes keeps deleting the reverted objects: run the command again when that has ceased")
 }
 
-fn propose(args: &RevertArgs, to: Point) -> anyhow::Result<(Subject, Prepared, Review)> {
+fn await_sweep(run: &Run<'_>) {
+    if !run.revived_containers().is_empty() {
+        std::thread::sleep(SWEEP_QUIET);
+    }
+}
+
+fn propose(args: &RevertArgs, to: Point, run: &mut Run<'_>) -> anyhow::Result<(Subject, Prepared, Review)> {
     let selection = args.undo.selection(&args.names, &args.prefix)?;
     let source = args.undo.source.find()?;
     let (subject, (prepared, review)) = progress::run(async |progress| {
         let timeline = args.undo.open(&source, progress).await?;
+        run.is_source_live = args.undo.is_live(&timeline);
         let subject = args.undo.resolve(&timeline, selection).await?;
         let flag_selects_namespace = args.undo.subject.has_namespace() && !subject.namespaces.is_empty();
         let has_keys_or_prefixes = !args.names.is_empty() || !args.prefix.is_empty();
@@ -106,16 +110,14 @@ fn propose(args: &RevertArgs, to: Point) -> anyhow::Result<(Subject, Prepared, R
     Ok((subject, prepared, review))
 }
 
-fn present(undo: &UndoArgs, subject: &Subject, prepared: &Prepared, review: &Review) -> anyhow::Result<()> {
+fn present(run: &Run<'_>, subject: &Subject, prepared: &Prepared, review: &Review) -> anyhow::Result<()> {
     let plan = &prepared.plan;
-    let lines = listing::keys(prepared, review, &undo.view)? + &listing::totals(plan);
+    let lines =
+        listing::keys(prepared, review, &run.args.view)? + &run.list_endangered(review) + &listing::totals(plan);
     let keys = count(plan.steps.len(), "key");
     say(&format!("Reverting {} to {}:\n{lines}{keys} to revert.\n", subject::name(subject), plan.at))?;
 
-    if !review.claims.is_empty() {
-        logs::on_stderr(report::VOLUME_NOTE);
-    }
-    report::warn(prepared, review, &undo.commands());
+    run.warn(prepared, review);
     Ok(())
 }
 
@@ -136,7 +138,8 @@ fn check_keys(
     })
     .context("the plan was written, but it is not known whether the objects have stayed")?;
 
-    say(&format!("Reverted {}.\n", count(prepared.plan.steps.len() - left.len(), "key")))?;
+    let unwritten = left.iter().filter(|problem| prepared.plan.step_for(problem.key).is_some()).count();
+    say(&format!("Reverted {}.\n", count(prepared.plan.steps.len() - unwritten, "key")))?;
     left.retain(|problem| !problem.is_derived || subject.selection.names(problem.key));
     for problem in &left {
         logs::on_stderr(&format!("not reverted: {}: {}", text(problem.key), problem.reason));
@@ -157,8 +160,8 @@ async fn await_upload(
     subject: &Subject,
     progress: &Progress,
 ) -> anyhow::Result<()> {
-    let revision = match (args.until, to) {
-        (Some(until), _) => Revision(until),
+    let revision = match (args.changed_in.iter().map(|range| range.last).max(), to) {
+        (Some(last), _) => last,
         (None, Point::Revision(revision)) => revision,
         (None, _) => return Ok(()),
     };
@@ -171,19 +174,6 @@ async fn await_upload(
     Ok(())
 }
 
-/// The keys that changed between `--to` and `--until`. `None` without that flag.
-async fn changed_keys(
-    args: &RevertArgs,
-    to: Point,
-    timeline: &Timeline,
-    prefix: &[u8],
-) -> anyhow::Result<Option<BTreeSet<Box<[u8]>>>> {
-    let Some(until) = args.until else { return Ok(None) };
-    let diff = netsy_backup::diff(timeline, to, Point::Revision(Revision(until)), prefix).await?;
-    ensure!(diff.from.revision.0 <= until, "--until {until} is before --to, at {}: give a later revision", diff.from);
-    Ok(Some(diff.changes.into_iter().map(|change| change.key).collect()))
-}
-
 async fn plan(
     args: &RevertArgs,
     to: Point,
@@ -193,9 +183,7 @@ async fn plan(
 ) -> anyhow::Result<Planned> {
     timeline.require_current(to)?;
     await_upload(args, to, timeline, subject, progress).await?;
-    let prefix = subject.state_prefix();
-    let changed = changed_keys(args, to, timeline, &prefix).await?;
-    let (past, earlier) = Past::at(timeline, to, &prefix).await?;
+    let (past, earlier) = Past::at(timeline, to, &subject.state_prefix()).await?;
     if let Point::Revision(revision) = to {
         // Rounding down would delete a key that `netsy history` shows at that revision.
         ensure!(
@@ -206,6 +194,14 @@ async fn plan(
         );
     }
 
+    if let Some(range) = args.changed_in.iter().find(|range| range.first <= earlier.at.revision) {
+        bail!(
+            "--changed-in {range} does not follow --to, at {}: give later revisions, or an earlier point",
+            earlier.at
+        );
+    }
+    let changed = if args.changed_in.is_empty() { None } else { Some(past.changed_in(&args.changed_in).await?) };
+
     let request = Revert { subject, only: changed.as_ref() };
     let planned = plan_revert(request, earlier, &past, &LiveCluster { args: &args.undo, progress }).await?;
     let Planned { plan, review, .. } = &planned;
@@ -213,16 +209,12 @@ async fn plan(
 
     // A mistyped exclusion would revert the keys that it was meant to protect, and an unknown key may be the rest of an
     // unquoted --to.
-    let (mut fatal, empty): (Vec<_>, Vec<_>) =
-        review.unmatched.iter().cloned().partition(|scope| matches!(scope, Scope::Key(_)));
+    let is_given_prefix = |scope: &Scope| matches!(scope, Scope::Prefix(_)) && subject.selection.scopes.contains(scope);
+    let (empty, mut fatal): (Vec<_>, Vec<_>) = review.unmatched.iter().cloned().partition(is_given_prefix);
     fatal.extend(review.unused_exclusions.iter().cloned().map(Scope::Prefix));
     let point = Point::Revision(plan.at.revision);
     let mistakes = source::unmatched(timeline, point, &fatal).await?;
-    ensure!(
-        mistakes.is_empty(),
-        "{}. Correct the keys and exclusions, and quote a --to with spaces",
-        mistakes.join("; ")
-    );
+    ensure!(mistakes.is_empty(), "{}. Correct the selection, and quote a --to with spaces", mistakes.join("; "));
     source::warn_of_unmatched(timeline, point, &empty).await?;
     Ok(planned)
 }

@@ -177,7 +177,16 @@ async fn undelete_fails_and_names_each_claim_whose_disk_is_in_danger() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn volumes_are_retained_while_a_sweep_goes_on_and_get_their_policy_back() {
+async fn an_undelete_retains_volumes_while_a_sweep_goes_on() {
+    retains_volumes_and_restores_their_policy(&["undelete"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revert_retains_volumes_while_a_sweep_goes_on() {
+    retains_volumes_and_restores_their_policy(&["revert", "--to=4"]).await;
+}
+
+async fn retains_volumes_and_restores_their_policy(command: &[&str]) {
     let (nodes, client) = started(1, "").await;
     let claim = "/registry/persistentvolumeclaims/shop/data";
     let volume = "/registry/persistentvolumes/disk";
@@ -194,20 +203,20 @@ async fn volumes_are_retained_while_a_sweep_goes_on_and_get_their_policy_back() 
     }
     client.put(NAMESPACE, marked("Namespace")).await;
 
-    let mut undelete = Process::new("undelete", nodes.directory().join("undelete.log"));
-    undelete.hold("undelete.protected");
-    undelete.start(&mut netsy(&["undelete", "-nshop", "--yes", "--endpoints", &nodes.endpoints()])).unwrap();
-    undelete.await_held("undelete.protected").await;
+    let mut undo = Process::new("undo", nodes.directory().join("undo.log"));
+    undo.hold("undo.protected");
+    undo.start(&mut netsy(&[command, &["-nshop", "--yes", "--endpoints", &nodes.endpoints()]].concat())).unwrap();
+    undo.await_held("undo.protected").await;
     assert!(value(&client, volume).await.contains("Retain"));
     assert_eq!(value(&client, NAMESPACE).await, objects[0].1);
 
     // The controller finishes its pass, and then removes its finalizer.
     client.delete(claim).await;
     client.put(NAMESPACE, object("Namespace", json!({}), json!({}))).await;
-    undelete.release("undelete.protected");
+    undo.release("undo.protected");
 
-    let status = undelete.wait(Duration::from_secs(60)).await.unwrap().expect("it exits");
-    assert!(status.success(), "{}", undelete.log_since_start());
+    let status = undo.wait(Duration::from_secs(60)).await.unwrap().expect("it exits");
+    assert!(status.success(), "{}", undo.log_since_start());
     for (key, expected) in &objects {
         assert_eq!(&value(&client, key).await, expected);
     }

@@ -115,15 +115,14 @@ async fn a_workload_that_does_not_recover_fails_the_command() {
     let point = client.put(WEB, web(1, "good", json!({ "replicas": 2, "availableReplicas": 2 }))).await.to_string();
 
     // An observed generation of 3 stands for a controller that has seen the revert at once.
+    let observed = |available: u8, updated: u8| json!({ "observedGeneration": 3, "replicas": 2, "availableReplicas": available, "updatedReplicas": updated });
     let refused = json!([{ "type": "ReplicaFailure", "status": "True", "message": "no account" }]);
     for (status, expected) in [
         (json!({ "observedGeneration": 2, "replicas": 2, "availableReplicas": 2 }), Err("has not observed it")),
         (json!({ "observedGeneration": 3, "conditions": refused }), Err("it has no Pods (no account)")),
-        (
-            json!({ "observedGeneration": 3, "replicas": 2, "availableReplicas": 1 }),
-            Err("1 Pod available, and earlier 2"),
-        ),
-        (json!({ "observedGeneration": 3, "replicas": 2, "availableReplicas": 2 }), Ok("1 workload available.")),
+        (observed(1, 2), Err("1 Pod available, and earlier 2")),
+        (observed(2, 1), Err("it still has 1 Pod of another version")),
+        (observed(2, 2), Ok("1 workload available.")),
     ] {
         client.put(WEB, web(2, "bad", status)).await;
         match (on(&nodes, &["revert", WEB, "--yes", "--wait=0s", "--to", &point]), expected) {
@@ -274,8 +273,10 @@ async fn a_release_is_selected_by_its_name() {
         client.delete(key).await;
     }
 
-    let mistyped = on(&nodes, &["undelete", "-nshop", "--release=wbe", "--yes", "--to", &point]).unwrap_err();
-    assert!(mistyped.contains("nearest match"), "{mistyped}");
+    for command in ["undelete", "revert"] {
+        let mistyped = on(&nodes, &[command, "-nshop", "--release=wbe", "--yes", "--to", &point]).unwrap_err();
+        assert!(mistyped.contains("nearest match"), "{mistyped}");
+    }
     for flags in [&[][..], &["--to", &point]] {
         let output = on(&nodes, &[&["undelete", "-nshop", "--release=web", "--yes"], flags].concat()).unwrap();
         assert!(output.contains("To create: clusterroles (1), configmaps (1)."), "{output}");
@@ -302,6 +303,26 @@ async fn a_plan_shows_its_changes_and_the_printed_command_undoes_only_that_plan(
     assert_eq!(client.get("/app/mode").await.unwrap().value, "new");
     assert!(client.get("/app/later").await.is_some());
 
-    let backwards = on(&nodes, &["revert", "--prefix=/app/", "--yes", "--to", &point, "--until=2"]).unwrap_err();
-    assert!(backwards.contains("--until 2 is before --to"), "{backwards}");
+    let backwards =
+        on(&nodes, &["revert", "--prefix=/app/", "--yes", "--to", &point, "--changed-in=2..4"]).unwrap_err();
+    assert!(backwards.contains("--changed-in 2..4 does not follow --to"), "{backwards}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_printed_command_leaves_what_others_wrote_during_the_plan() {
+    let (nodes, client) = started(1, "").await;
+    let [db, theirs] = ["/registry/example.com/dbs/shop/trial", "/registry/configmaps/shop/theirs"];
+    let point = client.put(NAMESPACE, object("shop", json!({}))).await.to_string();
+    client.put(WEB, object("operator", json!({}))).await;
+    client.put(db, object("db", json!({ "metadata": { "finalizers": ["example.com/cleanup"] } }))).await;
+
+    let revert = start(&nodes, &["revert", "-nshop", "--to", &point]);
+    await_mark(&client, db).await;
+    client.put(theirs, object("theirs", json!({}))).await;
+    client.delete(db).await;
+    run_printed(&succeeds(revert).await, "To undo this: ");
+
+    for key in [WEB, db, theirs] {
+        assert!(client.get(key).await.is_some(), "{key}");
+    }
 }

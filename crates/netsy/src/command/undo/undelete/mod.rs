@@ -2,9 +2,10 @@
 
 mod plan;
 
-use super::recovery::{Recovery, announce_next_plan};
+use super::recovery::announce_next_plan;
+use super::run::Run;
 use super::undelete::plan::{Planning, Proposal};
-use super::{Confirmation, UndoArgs, listing, report};
+use super::{UndoArgs, listing};
 use crate::command::output::{count, text};
 use crate::command::progress;
 use crate::command::source::point;
@@ -13,13 +14,8 @@ use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy_api::ids::Revision;
-use netsy_api::printable::escaped;
 use netsy_backup::Point;
-use netsy_undo::{
-    ApplyError, IfOutdated, Layout, Prepared, ProblemReason, Protection, RETAIN, Revisions, Scope, UndeleteTarget,
-    Written,
-};
-use std::collections::BTreeSet;
+use netsy_undo::{ApplyError, IfOutdated, Layout, ProblemReason, Revisions, Scope, UndeleteTarget, Written};
 use std::ffi::OsString;
 
 /// Whatever keeps taking the plan's keys must be stopped.
@@ -56,36 +52,13 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
         (None, Some(point)) => UndeleteTarget::Point(point),
         (None, None) => UndeleteTarget::Latest { since: args.since, until: Revision(i64::MAX) },
     };
-    let mut undelete = Undelete {
-        args,
-        layout: Layout::new(&args.undo.subject.etcd_prefix),
-        target,
-        protection: None,
-        confirmed: BTreeSet::new(),
-        recovery: Recovery::default(),
-    };
-
-    let result = undelete.plan_and_write();
-    for (key, policy) in undelete.protection.iter().flat_map(|protection| &protection.retained) {
-        logs::on_stderr(&format!(
-            "warning: {} keeps the reclaim policy {RETAIN}: set it back to {} once the volume is bound to its claim",
-            text(key),
-            escaped(policy.as_bytes())
-        ));
-    }
-    result
+    Run::of(&args.undo, |run| Undelete { args, target, run }.plan_and_write())
 }
 
-/// What the command remembers from one plan to the next.
-struct Undelete<'a> {
+struct Undelete<'a, 'r> {
     args: &'a UndeleteArgs,
-    layout: Layout,
     target: UndeleteTarget,
-    /// `Some` once the endangered volumes have been protected.
-    protection: Option<Protection>,
-    /// The keys of a plan that the operator has confirmed, and that was put off for its volumes' sake.
-    confirmed: BTreeSet<Box<[u8]>>,
-    recovery: Recovery,
+    run: &'r mut Run<'a>,
 }
 
 /// What has become of a plan.
@@ -97,7 +70,7 @@ enum Outcome {
     Revived,
 }
 
-impl Undelete<'_> {
+impl Undelete<'_, '_> {
     fn plan_and_write(&mut self) -> anyhow::Result<()> {
         let mut proposal = self.propose_with_safe_volumes()?;
         let mut plans_left = PLANS_MAX;
@@ -125,8 +98,7 @@ impl Undelete<'_> {
 
     fn propose_with_safe_volumes(&mut self) -> anyhow::Result<Proposal> {
         let mut proposal = self.propose()?;
-        while proposal.review.rescue.is_needed(self.protection.as_ref()) && !self.args.undo.dry_run {
-            self.protect_volumes(&proposal)?;
+        while self.run.protect_volumes(&proposal.prepared, &proposal.review, |run| present(run, &proposal))? {
             proposal = self.propose()?;
         }
         Ok(proposal)
@@ -139,61 +111,29 @@ impl Undelete<'_> {
 
         let proposal = progress::run(async |progress| {
             let timeline = undo.open(&source, progress).await?;
+            self.run.is_source_live = undo.is_live(&timeline);
             let mut subject = undo.resolve(&timeline, selection).await?;
             subject.crds.extend(crd.iter().cloned());
             if subject.named_scopes().is_empty() {
                 subject.add(Scope::Prefix(vec![]));
             }
 
-            let protection = self.protection.as_ref();
+            let protection = self.run.protection.as_ref();
             let planning = Planning { args: undo, timeline: &timeline, subject: &subject, protection, progress };
             let proposal = planning.propose(&mut self.target).await?;
             progress::warn_of_damage(&timeline);
             Ok(proposal)
         })?;
 
-        self.recovery.add(&proposal.review);
+        self.run.recovery.add(&proposal.review);
         Ok(proposal)
-    }
-
-    /// Makes the confirmed plan's disks safe. The rest of the plan waits until Kubernetes has ceased deleting. A volume
-    /// that the deletion reaches meanwhile is retained without another question.
-    fn protect_volumes(&mut self, proposal: &Proposal) -> anyhow::Result<()> {
-        if self.protection.is_none() {
-            self.present(proposal)?;
-            self.args.undo.confirm()?;
-            self.confirmed = proposal.prepared.plan.steps.iter().map(|step| step.key.clone()).collect();
-        }
-
-        let Proposal { prepared, review, .. } = proposal;
-        let protection = self.protection.get_or_insert_default();
-        progress::run(async |progress| {
-            progress.begin("protecting the volumes");
-            let mut failures = 0;
-            let report = |error: ApplyError| {
-                logs::on_stderr(&format!("not protected: {:#}", anyhow::Error::new(error)));
-                failures += 1;
-            };
-            let cluster = self.args.undo.connect().await?;
-            protection
-                .retain_and_revive(&cluster, prepared, &review.rescue, &self.confirmed, &self.layout, report)
-                .await;
-
-            let remedy = "set each volume's reclaim policy to Retain with kubectl now, and remove the cause above";
-            ensure!(failures == 0, "{} could not be protected: {remedy}", count(failures, "object"));
-            netsy_runtime::hold::point("undelete.protected").await;
-            Ok(())
-        })?;
-
-        let volumes = count(protection.retained.len(), "volume");
-        let objects = count(protection.revived_count, "terminating object");
-        say(&format!("Set {volumes} to {RETAIN}, and revived {objects}. Planning the rest again.\n"))
     }
 
     /// A controller that has created one claim again has probably bound it to a new, empty volume.
     fn refuse_replaced_claim(&self, outdated: &Proposal, next: &Proposal) -> anyhow::Result<()> {
         let was_planned = |key: &[u8]| outdated.prepared.plan.step_for(key).is_some();
-        let Some(key) = next.review.existing.iter().find(|key| self.is_claim(key) && was_planned(key)) else {
+        let Some(key) = next.review.existing.iter().find(|key| is_claim(&self.run.layout, key) && was_planned(key))
+        else {
             return Ok(());
         };
 
@@ -205,101 +145,37 @@ impl Undelete<'_> {
         )
     }
 
-    fn is_claim(&self, key: &[u8]) -> bool {
-        self.layout.resource(key) == "persistentvolumeclaims"
-    }
-
-    fn present(&self, proposal: &Proposal) -> anyhow::Result<()> {
-        let Proposal { prepared, review, notes, .. } = proposal;
-        let plan = &prepared.plan;
-        if self.protection.is_none() {
-            for note in notes {
-                logs::on_stderr(note);
-            }
-        }
-
-        let undo = &self.args.undo;
-        let mut lines = format!("Undeleting from {}:\n{}", plan.at, listing::keys(prepared, review, &undo.view)?);
-        for key in &review.existing {
-            lines += &format!("  leave   {} (it exists again)\n", text(key));
-        }
-        if self.protection.is_none() {
-            for key in review.rescue.volumes.keys() {
-                lines += &format!("  retain  {} (at once, and until its claim is bound again)\n", text(key));
-            }
-        }
-        say(&format!("{lines}{}{} to undelete.\n", listing::totals(plan), count(plan.steps.len(), "key")))?;
-
-        if self.protection.is_none() && !review.claims.is_empty() {
-            logs::on_stderr(report::VOLUME_NOTE);
-        }
-        report::warn(prepared, review, &undo.commands());
-        for key in review.existing.iter().filter(|key| self.is_claim(key)) {
-            let name = text(key);
-            logs::on_stderr(&format!("warning: {name} exists again, and may be a new claim without the old volume"));
-        }
-        Ok(())
-    }
-
     fn write(&mut self, proposal: &Proposal) -> anyhow::Result<Outcome> {
-        self.present(proposal)?;
-        let plan = &proposal.prepared.plan;
-        let is_confirmed = plan.steps.iter().all(|step| self.confirmed.contains(&step.key));
-        let confirmation = if is_confirmed { Confirmation::Given } else { Confirmation::Needed };
+        let Proposal { prepared, review, .. } = proposal;
+        present(self.run, proposal)?;
 
-        let applied = self.args.undo.apply(&proposal.prepared, IfOutdated::WriteNothing, confirmation);
+        let applied = self.run.apply(prepared, IfOutdated::WriteNothing);
         if let Some(ApplyError::Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
-            return Ok(Outcome::Outdated(plan.steps[*index].key.clone()));
+            return Ok(Outcome::Outdated(prepared.plan.steps[*index].key.clone()));
         }
 
-        let written = applied?.unwrap_or_default();
-        let undo = &self.args.undo;
-        if undo.dry_run {
+        let written = applied?;
+        if self.args.undo.dry_run {
             return Ok(Outcome::Done);
         }
-
-        self.recovery.note_written(plan);
-        if self.note_revivals(&proposal.prepared, &written)? {
+        if self.run.note_revivals(prepared, &written)? {
             return Ok(Outcome::Revived);
         }
 
-        // Every check reports its findings. An endangered disk is the most urgent failure.
         let objects_checked = self.check_objects(proposal, &written);
-        let claims_checked = self.check_claims();
-        let revived = self.protection.as_ref().map(|own| own.revived_containers.clone()).unwrap_or_default();
-        let recovered = self.recovery.check(undo, &proposal.prepared, &proposal.review, &revived);
-        claims_checked.and(objects_checked).and(recovered).map(|()| Outcome::Done)
-    }
-
-    /// Returns whether the plan has revived a further container, and if so remembers what it has written.
-    fn note_revivals(&mut self, prepared: &Prepared, written: &[Written]) -> anyhow::Result<bool> {
-        let mut revived = prepared.revived_containers(written)?;
-        revived.retain(|key| !self.protection.as_ref().is_some_and(|own| own.revived_containers.contains(key)));
-        if revived.is_empty() {
-            return Ok(false);
-        }
-
-        let protection = self.protection.get_or_insert_default();
-        protection.revived_containers.extend(revived);
-        for (step, written) in prepared.plan.steps.iter().zip(written) {
-            if let Written::At(revision) = written {
-                protection.written.insert(step.key.clone(), *revision);
-            }
-        }
-        self.confirmed.extend(prepared.plan.steps.iter().map(|step| step.key.clone()));
-        Ok(true)
+        self.run.finish(prepared, review, objects_checked).map(|()| Outcome::Done)
     }
 
     fn check_objects(&self, proposal: &Proposal, written: &[Written]) -> anyhow::Result<()> {
         let Proposal { prepared, review, subject, .. } = proposal;
         let plan = &prepared.plan;
-        let earlier = self.protection.iter().flat_map(|protection| protection.written.keys());
+        let earlier = self.run.protection.iter().flat_map(|protection| protection.written.keys());
         let total = plan.steps.len() + earlier.filter(|key| plan.step_for(key).is_none()).count();
         if total == 0 {
             return Ok(());
         }
 
-        self.recovery.print_reversal(&self.args.undo, subject)?;
+        self.run.print_reversal(subject)?;
         let mut problems = progress::run(async |progress| {
             Ok(netsy_undo::problems(&self.args.undo.connect().await?, prepared, written, review, progress).await?)
         })
@@ -328,31 +204,32 @@ impl Undelete<'_> {
         ensure!(problems.is_empty(), "{failed} not undeleted: see above");
         Ok(())
     }
+}
 
-    /// Fails if a selected claim is terminating, or lacks its volume. The other claims' volumes get their policies back.
-    fn check_claims(&mut self) -> anyhow::Result<()> {
-        let undo = &self.args.undo;
+fn is_claim(layout: &Layout, key: &[u8]) -> bool {
+    layout.resource(key) == "persistentvolumeclaims"
+}
 
-        // The bucket may not have a release yet, and `Retain` has hidden it since.
-        let was_released = |volume: &[u8]| self.protection.as_ref().is_some_and(|own| own.released.contains(volume));
-        for claim in self.recovery.claims.values_mut() {
-            claim.was_released |= claim.volume.as_deref().is_some_and(was_released);
+fn present(run: &Run<'_>, proposal: &Proposal) -> anyhow::Result<()> {
+    let Proposal { prepared, review, notes, .. } = proposal;
+    let plan = &prepared.plan;
+    if run.is_first_plan() {
+        for note in notes {
+            logs::on_stderr(note);
         }
-
-        let faults = self.recovery.claim_faults(undo, &self.layout)?;
-        if let Some(protection) = &mut self.protection {
-            let safe_claims = self.recovery.claims.iter().filter(|(key, _)| !faults.contains_key(&key[..]));
-            let safe_volumes = safe_claims.filter_map(|(_, claim)| claim.volume.as_deref()).collect();
-            let restored = progress::run(async |progress| {
-                progress.begin("waiting until the volumes are bound");
-                Ok(protection.restore_policies(&undo.connect().await?, safe_volumes).await?)
-            })?;
-            if restored > 0 {
-                say(&format!("Restored the reclaim policy of {}.\n", count(restored, "bound volume")))?;
-            }
-        }
-
-        ensure!(faults.is_empty(), "the data of {} is lost or in danger: see above", count(faults.len(), "claim"));
-        Ok(())
     }
+
+    let mut lines = format!("Undeleting from {}:\n{}", plan.at, listing::keys(prepared, review, &run.args.view)?);
+    for key in &review.existing {
+        lines += &format!("  leave   {} (it exists again)\n", text(key));
+    }
+    lines += &run.list_endangered(review);
+    say(&format!("{lines}{}{} to undelete.\n", listing::totals(plan), count(plan.steps.len(), "key")))?;
+
+    run.warn(prepared, review);
+    for key in review.existing.iter().filter(|key| is_claim(&run.layout, key)) {
+        let name = text(key);
+        logs::on_stderr(&format!("warning: {name} exists again, and may be a new claim without the old volume"));
+    }
+    Ok(())
 }
