@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-var idleLength = flag.Duration("idle-length", 10*time.Second, "with -breadth, the `time` for which the idle row measures")
+var idleLength = flag.Duration("idle-length", time.Minute, "with -breadth, the `time` for which the idle row measures")
 
 // loadAndRest also waits for the snapshot that the load makes due.
 func loadAndRest(s *stage) error {

@@ -258,15 +258,6 @@ pub enum RowMutation<'a> {
 }
 
 impl RowMutation<'_> {
-    /// The same effect, as a reader sees it who has not requested values.
-    #[must_use]
-    pub fn without_value(mut self) -> Self {
-        if let Self::Put { value, .. } = &mut self {
-            *value = None;
-        }
-        self
-    }
-
     /// As [`Mutation::payload_bytes`].
     pub fn payload_bytes(&self) -> usize {
         match self {

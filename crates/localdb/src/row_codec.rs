@@ -165,6 +165,7 @@ impl<'a> Columns<'a> {
             sub: required(5)? as u32,
         };
         let version = optional(9);
+        let value = if with_value || version == Some(Record::VERSION) { blob(12) } else { None };
         Ok(Self {
             head,
             kind: required(6)?,
@@ -172,8 +173,8 @@ impl<'a> Columns<'a> {
             create_revision: optional(8),
             version,
             lease: optional(10),
-            value_bytes: optional(11).unwrap_or(0) as u64,
-            value: if with_value || version == Some(Record::VERSION) { blob(12) } else { None },
+            value_bytes: value.map_or_else(|| optional(11).unwrap_or(0) as u64, |value| value.len() as u64),
+            value,
         })
     }
 

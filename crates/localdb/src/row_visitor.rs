@@ -25,18 +25,19 @@ const VISITOR_ARGUMENT: usize = 15;
 
 /// A scan that passes the columns in the order that [`Columns::verified`] expects.
 macro_rules! scan {
-    ($value:literal) => {
+    ($length_and_value:literal) => {
         concat!(
             "SELECT 1 FROM rows WHERE position BETWEEN ?1 AND ?2 AND stops_at(position, idx, term, time_ms, revision, sub, kind, \
-             key, create_revision, version, lease, length(value), ",
-            $value,
+             key, create_revision, version, lease, ",
+            $length_and_value,
             ", checksum, value_checksum, ?3) ORDER BY position LIMIT 1"
         )
     };
 }
 /// Leaves out all values but those of system records.
-const SCAN_KEYS: &str = scan!("CASE version WHEN 0 THEN value END");
-const SCAN_VALUES: &str = scan!("value");
+const SCAN_KEYS: &str = scan!("length(value), CASE version WHEN 0 THEN value END");
+/// The value has its length, which SQLite would compute by another function call.
+const SCAN_VALUES: &str = scan!("NULL, value");
 
 /// Defines the function that [`visit_rows`] needs.
 pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {

@@ -1,6 +1,6 @@
-//! A parallel scan of all rows, to rebuild the key index at startup.
+//! A parallel scan of all rows without their values, to rebuild the key index at startup.
 //!
-//! A scan without values begins with the index cache, if there is one. The other positions are
+//! A scan of the whole log begins with the index cache, if there is one. The other positions are
 //! split into ranges ("stretches"). Each of n threads reads every n-th range on its own connection
 //! and sends batches through a bounded channel. The caller receives them in order.
 
@@ -28,15 +28,13 @@ pub struct ScanOptions<'a> {
     pub after: Position,
     /// The number of reader threads, at least 1.
     pub threads: usize,
-    /// Also return the values of rows after this position, to warm a cache with the newest. `None` returns no values.
-    pub values_after: Option<Position>,
     /// Called after each row on the thread that read it, so that the scan can yield the CPU.
     pub after_row: Option<&'a (dyn Fn() + Sync)>,
 }
 
 impl Default for ScanOptions<'_> {
     fn default() -> Self {
-        Self { after: Position(0), threads: 2, values_after: None, after_row: None }
+        Self { after: Position(0), threads: 2, after_row: None }
     }
 }
 
@@ -61,7 +59,6 @@ struct Plan<'a> {
     range_len: u64,
     ranges: u64,
     threads: u64,
-    values_after: Option<Position>,
     after_row: Option<&'a (dyn Fn() + Sync)>,
 }
 
@@ -111,8 +108,7 @@ impl Readers {
         end: &mut ScanEnd,
         each: &mut impl FnMut(RowMeta<'_>) -> Result<(), E>,
     ) -> Result<Position, E> {
-        let wants_all_keys = options.after == Position(0) && options.values_after.is_none();
-        if !wants_all_keys {
+        if options.after != Position(0) {
             return Ok(options.after);
         }
         let reader = self.shared().index_cache.lock().reader();
@@ -140,8 +136,7 @@ impl Readers {
         let range_len = (end - first).div_ceil(RANGES_MAX).max(RANGE_POSITIONS_MIN);
         let ranges = (end - first).div_ceil(range_len);
         let threads = (options.threads.clamp(1, CONNECTIONS_MAX) as u64).min(ranges);
-        let ScanOptions { values_after, after_row, .. } = options;
-        Some(Plan { first, end, range_len, ranges, threads, values_after, after_row })
+        Some(Plan { first, end, range_len, ranges, threads, after_row: options.after_row })
     }
 
     fn take_in_order<E: From<Error>>(
@@ -208,14 +203,12 @@ impl Readers {
     ) -> Result<bool, Error> {
         let mut first = Position(positions.start);
         let last = Position(positions.end - 1);
-        let with_values = plan.values_after.is_some_and(|after| last > after);
 
         loop {
             let (batch, covered) = self.confirming(|end| {
                 let mut rows = RowBatch::preallocated();
-                let covered = self.walk(conn, first..=last.min(end), with_values, |row, _| {
-                    let keeps_value = plan.values_after.is_some_and(|after| row.head.position > after);
-                    row.lend(|row| rows.push(if keeps_value { row } else { row.with(row.what.without_value()) }))?;
+                let covered = self.walk(conn, first..=last.min(end), false, |row, _| {
+                    row.lend(|row| rows.push(row))?;
                     if let Some(after_row) = plan.after_row {
                         after_row();
                     }

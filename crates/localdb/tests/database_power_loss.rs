@@ -7,9 +7,7 @@ use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_localdb::crash_vfs::{self, Loss, drop_unsynced};
-use netsy_localdb::{
-    Batch, Error, LocalDb, OpenOptions, Readers, RestoreEnd, RowMutation, ScanOptions, Uploaded, Writer,
-};
+use netsy_localdb::{Batch, LocalDb, OpenOptions, Readers, RestoreEnd, RowMutation, Uploaded, Writer};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -150,26 +148,22 @@ fn child_restores(dir: &Path, restores: u64) {
 fn generation(readers: &Readers) -> u64 {
     let mut salt = 0;
     let mut rows = 0;
-    let options = ScanOptions { values_after: Some(Position(0)), ..ScanOptions::default() };
-    readers
-        .scan::<Error>(options, |row| {
-            rows += 1;
-            if let RowMutation::Put { value: Some(value), .. } = row.what
-                && row.position.0 % 2 == 1
+    for row in readers.batch_after(Position(0), usize::MAX, usize::MAX).expect("rows").iter() {
+        rows += 1;
+        if let RowMutation::Put { value: Some(value), .. } = row.what
+            && row.position.0 % 2 == 1
+        {
+            let text = String::from_utf8_lossy(value);
+            let found = text.split('/').nth(1).and_then(|text| text.parse().ok());
+            if text.matches('/').count() >= 2
+                && let Some(found) = found
             {
-                let text = String::from_utf8_lossy(value);
-                let found = text.split('/').nth(1).and_then(|text| text.parse().ok());
-                if text.matches('/').count() >= 2
-                    && let Some(found) = found
-                {
-                    assert!(salt == 0 || salt == found, "row {} is of {found}, others of {salt}", row.position);
-                    salt = found;
-                }
-                assert_eq!(value, value_of(row.position.0.div_ceil(2), salt).as_ref());
+                assert!(salt == 0 || salt == found, "row {} is of {found}, others of {salt}", row.position);
+                salt = found;
             }
-            Ok(())
-        })
-        .expect("scan");
+            assert_eq!(value, value_of(row.position.0.div_ceil(2), salt).as_ref());
+        }
+    }
     assert!(rows == 0 || rows == RESTORED_ROWS, "{rows} rows: neither nothing nor all");
     salt
 }
@@ -335,23 +329,19 @@ fn check_commits(dir: &Path, acknowledged: u64, when: &str) {
         position.is_multiple_of(2) && by.is_multiple_of(3) && by <= end
     };
     let mut expected = 1;
-    let options = ScanOptions { values_after: Some(Position(0)), ..ScanOptions::default() };
-    readers
-        .scan::<Error>(options, |row| {
-            while gone(expected) {
-                expected += 1;
-            }
-            assert_eq!(row.position.0, expected, "{when}");
-            let n = expected.div_ceil(2);
-            if let RowMutation::Put { value, .. } = row.what
-                && expected % 2 == 1
-            {
-                assert_eq!(value, Some(value_of(n, 0).as_ref()), "{when}, entry {n}");
-            }
+    for row in readers.batch_after(Position(0), usize::MAX, usize::MAX).expect("rows").iter() {
+        while gone(expected) {
             expected += 1;
-            Ok(())
-        })
-        .expect("scan");
+        }
+        assert_eq!(row.position.0, expected, "{when}");
+        let n = expected.div_ceil(2);
+        if let RowMutation::Put { value, .. } = row.what
+            && expected % 2 == 1
+        {
+            assert_eq!(value, Some(value_of(n, 0).as_ref()), "{when}, entry {n}");
+        }
+        expected += 1;
+    }
     assert_eq!(expected, 2 * end + 1, "{when}");
 }
 

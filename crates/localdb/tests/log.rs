@@ -310,7 +310,7 @@ fn a_scan_returns_every_row_in_order() {
     writer.commit(&Batch { delete: &gone, ..Batch::default() }).expect("delete");
     for threads in [1, 2, 3] {
         let mut seen = Vec::new();
-        let options = ScanOptions { threads, values_after: Some(Position(20_000)), ..ScanOptions::default() };
+        let options = ScanOptions { threads, ..ScanOptions::default() };
         let end = readers
             .scan::<Error>(options, |row| {
                 let RowMutation::Put { key, value, value_bytes, version: 1, .. } = row.what else {
@@ -319,7 +319,7 @@ fn a_scan_returns_every_row_in_order() {
                 assert_eq!(key, format!("key/{:06}", row.position.0).as_bytes());
                 let stored = format!("value {}", row.position.0);
                 assert_eq!(value_bytes as usize, stored.len());
-                assert_eq!(value, (row.position.0 > 20_000).then_some(stored.as_bytes()));
+                assert_eq!(value, None);
                 assert_eq!((row.index.0, row.revision.0), (row.position.0, row.position.0 as i64 + 1));
                 seen.push(row.position.0);
                 Ok(())

@@ -35,19 +35,23 @@ impl Db {
 
     /// Checks that a scan equals one of SQLite alone, and returns the last row of the index cache.
     fn checked(&self) -> Option<u64> {
-        let scan = |values_after| {
-            let mut rows = Vec::new();
-            let yields = AtomicUsize::new(0);
-            let count = || _ = yields.fetch_add(1, Ordering::Relaxed);
-            let end =
-                self.1.scan(ScanOptions { values_after, after_row: Some(&count), ..ScanOptions::default() }, |row| {
-                    rows.push(format!("{row:?}"));
-                    Ok::<_, Error>(())
-                });
-            assert_eq!(yields.into_inner(), rows.len());
-            (end.expect("scan"), rows)
+        let mut scanned = Vec::new();
+        let yields = AtomicUsize::new(0);
+        let count = || _ = yields.fetch_add(1, Ordering::Relaxed);
+        let end = self.1.scan(ScanOptions { after_row: Some(&count), ..ScanOptions::default() }, |row| {
+            scanned.push(format!("{row:?}"));
+            Ok::<_, Error>(())
+        });
+        assert_eq!((yields.into_inner(), end.expect("scan").rows as usize), (scanned.len(), scanned.len()));
+
+        let stored = self.1.batch_after(Position(0), usize::MAX, usize::MAX).expect("rows");
+        let without_value = |mut row: crate::RowMeta<'_>| {
+            if let netsy_api::log::RowMutation::Put { value, .. } = &mut row.what {
+                *value = None;
+            }
+            format!("{row:?}")
         };
-        assert_eq!(scan(None), scan(Some(Position(u64::MAX))));
+        assert_eq!(scanned, Vec::from_iter(stored.iter().map(without_value)));
         self.1.shared().index_cache.lock().cursor().map(|cursor| cursor.after.0)
     }
 }
