@@ -1,6 +1,6 @@
 //! Permission checks. All of them pass while authentication is disabled.
 
-use super::role::{Access, End, Spans};
+use super::role::{Access, End, Union};
 use super::{AuthError, AuthState, ROOT, Role};
 use crate::request::WriteRequest;
 use crate::store::Store;
@@ -41,9 +41,9 @@ struct Limited<'a> {
     access: Arc<Access>,
 }
 
-fn require(spans: &Spans, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+fn require(keys: &Union, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
     let end = if range_end == [0] { End::Open } else { End::Before(range_end) };
-    if spans.covers(key, end) { Ok(()) } else { Err(AuthError::PermissionDenied) }
+    if keys.covers(key, end) { Ok(()) } else { Err(AuthError::PermissionDenied) }
 }
 
 impl Limited<'_> {
@@ -99,7 +99,7 @@ impl AuthState {
         let look_up = || {
             let roles: Vec<&Role> =
                 names.iter().filter_map(|name| self.roles.get(name.as_str())).map(Arc::as_ref).collect();
-            names.iter().all(|name| name != ROOT).then(|| Access::of(&roles))
+            names.iter().all(|name| name != ROOT).then(|| Arc::new(Access::of(&roles)))
         };
         Ok(self.held_roles.of(name, look_up).map(|access| Limited { names, access }))
     }
@@ -134,10 +134,7 @@ impl AuthState {
     pub fn keeps_read_access(&self, earlier: &AuthState, caller: &Caller) -> bool {
         match (earlier.limits(caller), self.limits(caller)) {
             (Err(_), _) | (_, Ok(None)) => true,
-            (Ok(Some(before)), Ok(Some(now))) => {
-                let mut spans = before.access.readable.0.iter();
-                spans.all(|(start, end)| now.access.readable.covers(start, end.as_slice()))
-            }
+            (Ok(Some(before)), Ok(Some(now))) => now.access.readable.includes(&before.access.readable),
             (Ok(_), _) => false,
         }
     }

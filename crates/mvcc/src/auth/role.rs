@@ -7,6 +7,9 @@ use netsy_api::record;
 use rpds::RedBlackTreeMapSync;
 use std::sync::{Arc, OnceLock};
 
+/// A role with more spans is not copied for each of its users.
+const COPIED_SPANS_MAX: usize = 16;
+
 /// The exclusive end of a key range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End<K> {
@@ -15,7 +18,7 @@ pub(super) enum End<K> {
 }
 
 impl End<Bytes> {
-    pub(super) fn as_slice(&self) -> End<&[u8]> {
+    fn as_slice(&self) -> End<&[u8]> {
         match self {
             Self::Before(key) => End::Before(key),
             Self::Open => End::Open,
@@ -25,7 +28,7 @@ impl End<Bytes> {
 
 /// Sorted key ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Spans(pub(super) Vec<(Bytes, End<Bytes>)>);
+struct Spans(Vec<(Bytes, End<Bytes>)>);
 
 impl Spans {
     fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
@@ -50,32 +53,58 @@ impl Spans {
         Self(merged)
     }
 
-    /// Whether these spans contain `start` and all keys from there to `end`.
+    /// The end of the span that contains `key`.
+    fn end_around(&self, key: &[u8]) -> Option<End<&[u8]>> {
+        let after = self.0.partition_point(|(first, _)| &first[..] <= key);
+        let (_, end) = self.0[..after].last()?;
+        Some(end.as_slice()).filter(|end| End::Before(key) < *end)
+    }
+}
+
+/// The union of the spans of several roles.
+#[derive(Debug, Default)]
+pub(super) struct Union(Vec<Arc<Spans>>);
+
+impl Union {
+    /// Merges the small sets, so that a lookup need not visit each. Shares the others, which many users may hold.
+    fn of<'a>(sets: impl Iterator<Item = &'a Arc<Spans>>) -> Self {
+        let (small, mut parts): (Vec<_>, Vec<_>) = sets.cloned().partition(|set| set.0.len() <= COPIED_SPANS_MAX);
+        parts.push(Arc::new(Spans::merge(small.iter().flat_map(|set| &set.0).cloned().collect())));
+        Self(parts)
+    }
+
+    /// Whether it contains `start` and all keys from there to `end`.
     pub(super) fn covers(&self, start: &[u8], end: End<&[u8]>) -> bool {
-        let after = self.0.partition_point(|(first, _)| &first[..] <= start);
-        let Some((_, reached)) = self.0[..after].last() else { return false };
-        End::Before(start) < reached.as_slice() && end <= reached.as_slice()
+        let mut next = start;
+        loop {
+            match self.0.iter().filter_map(|part| part.end_around(next)).max() {
+                Some(End::Before(reached)) if End::Before(reached) < end => next = reached,
+                found => return found.is_some(),
+            }
+        }
+    }
+
+    /// Whether it contains every key of `other`.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        let changed = other.0.iter().filter(|part| !self.0.iter().any(|own| Arc::ptr_eq(own, part)));
+        changed.flat_map(|part| &part.0).all(|(start, end)| self.covers(start, end.as_slice()))
     }
 }
 
 /// The keys that a role or a user may read and write.
-#[derive(Debug, Default)]
-pub(super) struct Access {
-    pub(super) readable: Spans,
-    pub(super) writable: Spans,
+#[derive(Clone, Debug, Default)]
+pub(super) struct Access<Keys = Union> {
+    pub(super) readable: Keys,
+    pub(super) writable: Keys,
 }
 
 impl Access {
-    /// The union of `roles`. The users of a single role share its spans.
-    pub(super) fn of(roles: &[&Role]) -> Arc<Self> {
-        if let [role] = roles {
-            return role.access().clone();
+    pub(super) fn of(roles: &[&Role]) -> Self {
+        let each = || roles.iter().map(|role| role.access());
+        Self {
+            readable: Union::of(each().map(|access| &access.readable)),
+            writable: Union::of(each().map(|access| &access.writable)),
         }
-
-        let union = |spans: fn(&Self) -> &Spans| {
-            Spans::merge(roles.iter().flat_map(|role| &spans(role.access()).0).cloned().collect())
-        };
-        Arc::new(Self { readable: union(|access| &access.readable), writable: union(|access| &access.writable) })
     }
 }
 
@@ -88,7 +117,7 @@ pub struct Role {
     /// The key of each grant record. Empty if the permissions are inline.
     recorded_keys: RedBlackTreeMapSync<u64, Bytes>,
     /// Merged on first use, because loading a role changes it once for each grant.
-    access: OnceLock<Arc<Access>>,
+    access: OnceLock<Access<Arc<Spans>>>,
 }
 
 impl PartialEq for Role {
@@ -111,12 +140,12 @@ impl Role {
         }
     }
 
-    fn access(&self) -> &Arc<Access> {
+    fn access(&self) -> &Access<Arc<Spans>> {
         let spans = |only: Type| {
             let types = [only as i32, Type::Readwrite as i32];
-            Spans::of(self.permissions().filter(|permission| types.contains(&permission.perm_type)))
+            Arc::new(Spans::of(self.permissions().filter(|permission| types.contains(&permission.perm_type))))
         };
-        self.access.get_or_init(|| Arc::new(Access { readable: spans(Type::Read), writable: spans(Type::Write) }))
+        self.access.get_or_init(|| Access { readable: spans(Type::Read), writable: spans(Type::Write) })
     }
 
     pub(super) fn has_inline_permissions(&self) -> bool {
@@ -170,5 +199,29 @@ mod tests {
     fn a_stored_range_without_keys_gives_no_span() {
         let inverted = Permission { key: "d".into(), range_end: "c".into(), ..Default::default() };
         assert_eq!(Spans::of([inverted].iter()), Spans::default());
+    }
+
+    #[test]
+    fn a_range_may_span_large_roles_that_stay_shared() {
+        let range = |number: u8| Permission {
+            key: vec![number].into(),
+            range_end: vec![number + 1].into(),
+            ..Default::default()
+        };
+        let role = |numbers: &mut dyn Iterator<Item = u8>| {
+            Role::new(record::Role { permissions: numbers.map(range).collect(), ..Default::default() })
+        };
+        let even = role(&mut (2..100).step_by(2));
+        let odd = role(&mut (3..100).step_by(2));
+        let small = role(&mut (100..101));
+
+        let all = Access::of(&[&even, &odd, &small]).readable;
+        assert_eq!(Arc::strong_count(&even.access().readable), 2);
+        assert!(all.covers(&[2], End::Before(&[101])));
+        assert!(!all.covers(&[2], End::Before(&[101, 0])) && !all.covers(&[1], End::Before(&[3])));
+
+        let fewer = Access::of(&[&even, &small]).readable;
+        assert!(!fewer.covers(&[2], End::Before(&[5])));
+        assert!(all.includes(&fewer) && !fewer.includes(&all));
     }
 }
