@@ -154,6 +154,11 @@ impl RevisionEvents {
         self.charged.store(stream, Ordering::Relaxed);
     }
 
+    /// The stream that was charged last may have sent the events since.
+    pub(super) fn forget_charge(&self) {
+        self.charge(0);
+    }
+
     /// Whether a watcher can be served without reading values first.
     pub(super) fn ready(&self, with_prev: bool) -> bool {
         let must_read_prev = with_prev && self.stored_prev;

@@ -3,6 +3,7 @@
 use super::events::{Awaited, CommittedEvents, RevisionEvents};
 use super::history::History;
 use super::item::StreamEnd;
+use super::large::LargeRevisions;
 use super::options::WatchOptions;
 use super::resolve::Resolver;
 use super::state::State;
@@ -45,6 +46,7 @@ pub(super) struct Shared {
     /// Raised when a watcher waits for replay, a progress notification is scheduled, or the hub stops.
     pub(super) replay: Signal,
     pub(super) resolver: Resolver,
+    pub(super) large: LargeRevisions,
 }
 
 struct Handle(Arc<Shared>);
@@ -84,7 +86,14 @@ impl WatchHub {
     /// interleaving.
     pub fn without_threads(history: Arc<dyn History>, published: Revision, options: WatchOptions) -> Self {
         let state = Mutex::new(State::new(published, &options));
-        let shared = Shared { options, history, state, replay: Signal::default(), resolver: Resolver::default() };
+        let shared = Shared {
+            options,
+            history,
+            state,
+            replay: Signal::default(),
+            resolver: Resolver::default(),
+            large: LargeRevisions::default(),
+        };
         Self(Arc::new(Handle(Arc::new(shared))))
     }
 

@@ -34,6 +34,7 @@ mod events;
 mod history;
 mod hub;
 mod item;
+mod large;
 mod options;
 mod progress;
 mod publish;

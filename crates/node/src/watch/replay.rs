@@ -6,6 +6,7 @@ use super::events::{CommittedEvents, RevisionEvents, Selection};
 use super::history::HistoryError;
 use super::hub::Shared;
 use super::item::{Replayed, StreamEnd, WatchItem};
+use super::large::LargeRevisions;
 use super::state::{Phase, State, Wanted, Watcher};
 use bytes::Bytes;
 use netsy_api::ids::Revision;
@@ -168,7 +169,7 @@ impl Shared {
 
         let mut parts = vec![Vec::new(); targets.len()];
         for Matched { committed, hits } in matched {
-            let events = Arc::new(RevisionEvents::new(committed));
+            let events = self.large.prepare(committed);
             for (target, selection) in hits {
                 parts[target as usize].push((events.clone(), selection));
             }
@@ -245,7 +246,8 @@ impl Shared {
     fn deliver(&self, targets: &[Target], mut found: Found) -> Round {
         let mut wakers: Vec<Waker> = Vec::new();
         let mut state = self.state.lock();
-        let mut joining = Joining { budget: self.options.join_events_max, prepared: HashMap::new() };
+        let mut joining =
+            Joining { budget: self.options.join_events_max, prepared: HashMap::new(), large: &self.large };
         let mut worked = false;
         let mut served = Vec::new();
 
@@ -438,13 +440,14 @@ fn selected_bytes(parts: &[(Arc<RevisionEvents>, Selection)], with_prev: bool) -
 }
 
 /// Advances targets from the end of a round's batch to the published revision, within a work budget.
-struct Joining {
+struct Joining<'a> {
     budget: usize,
     /// Recent events prepared in this round, shared between streams.
     prepared: HashMap<Revision, Arc<RevisionEvents>>,
+    large: &'a LargeRevisions,
 }
 
-impl Joining {
+impl Joining<'_> {
     /// W4: syncs a watcher that has all events below `next`, or schedules it for another round.
     fn advance(&mut self, state: &mut State, at: u32, next: Revision, wakers: &mut Vec<Waker>) {
         if next > state.published {
@@ -480,7 +483,7 @@ impl Joining {
 
             if let Some(selection) = selection {
                 let shared = self.prepared.entry(committed.revision);
-                let events = shared.or_insert_with(|| Arc::new(RevisionEvents::new(committed.clone())));
+                let events = shared.or_insert_with(|| self.large.prepare(committed.clone()));
                 parts.push((events.clone(), selection));
             }
         }

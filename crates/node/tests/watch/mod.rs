@@ -5,5 +5,6 @@ mod floor;
 mod model;
 mod observer;
 mod replay_end;
+mod sharing;
 mod threads;
 mod world;
