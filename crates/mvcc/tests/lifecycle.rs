@@ -717,3 +717,17 @@ fn the_estimate_covers_the_keys_that_a_sort_or_a_filter_collects() {
         assert_eq!(estimate.bytes(), keys * (size_of::<KvRef>() + 200));
     }
 }
+
+/// Members of different releases must agree during an upgrade. The value follows from the layout in `hash_kv.rs`.
+#[test]
+fn the_hash_of_a_history_never_changes() {
+    let mut harness = Harness::default();
+    for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
+        harness.put(key, value);
+    }
+    harness.compact(4).unwrap();
+    harness.grant(7, 60).unwrap();
+    harness.write(WriteRequest::Put(PutRequest { lease: 7, ..put("c", "4") })).unwrap();
+    harness.delete("a", "c");
+    assert_eq!(harness.hash(&harness.store), 0xa8ba_bb86);
+}

@@ -18,13 +18,15 @@ const HASH_BYTES: usize = 128 << 10;
 struct HashStep {
     encoded: Vec<u8>,
     rows: usize,
+    /// Of all rows that were read, including those that the hash leaves out.
+    bytes: usize,
     /// The position of the last row.
     end: Option<Position>,
 }
 
 impl HashStep {
     fn new() -> Self {
-        Self { encoded: Vec::with_capacity(2 * HASH_BYTES), rows: 0, end: None }
+        Self { encoded: Vec::with_capacity(2 * HASH_BYTES), rows: 0, bytes: 0, end: None }
     }
 }
 
@@ -103,11 +105,16 @@ impl Node {
             let mut after = Position(0);
             loop {
                 let step = readers.collect_after(after, HashStep::new, |step, row| {
+                    if row.revision > hash_revision {
+                        return false;
+                    }
+
                     let is_live_at = |key: &[u8], position, at| store.read().is_live_at(key, position, at);
                     hasher.encode(&row, is_live_at, &mut step.encoded);
                     step.end = Some(row.position);
                     step.rows += 1;
-                    step.rows < HASH_ROWS && step.encoded.len() < HASH_BYTES
+                    step.bytes += row.what.payload_bytes();
+                    step.rows < HASH_ROWS && step.bytes < HASH_BYTES
                 })?;
                 let Some(end) = step.end else {
                     return Ok::<u32, netsy_localdb::Error>(hasher.finish());

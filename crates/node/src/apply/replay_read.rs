@@ -210,7 +210,8 @@ mod tests {
     use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
     use netsy_mvcc::WriteRequest;
 
-    /// Each revision changes 40 busy keys, and a few also change quiet ones. No value stays in the cache.
+    /// Each revision changes 40 busy keys, and a few also change quiet ones. No value stays in the cache. The busy
+    /// values are so large that a scan could not skip them all in one batch.
     async fn node_with_history(directory: &std::path::Path) -> crate::Node {
         let node = crate::test_nodes::alone(directory, |config| {
             config.copies_min = 1;
@@ -219,7 +220,8 @@ mod tests {
         let node = node.await;
         for round in 0..120 {
             let put = |key: String| {
-                Op::RequestPut(PutRequest { key: key.into(), value: format!("v{round}").into(), ..Default::default() })
+                let value = format!("v{round}").repeat(if key.starts_with("busy") { 2_500 } else { 1 });
+                Op::RequestPut(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
             };
             let mut ops: Vec<_> = (0..40).map(|key| put(format!("busy/{key}"))).collect();
             match round % 20 {

@@ -44,12 +44,17 @@ impl Integrity {
                 continue;
             }
             interval = (interval * 2).min(INTERVAL_MAX);
-            let outcome = self.round().await;
+            let has_source = self.peers.any_connected() || self.needs_every_source(None).await.unwrap_or(false);
+            let outcome = if has_source {
+                self.round().await
+            } else {
+                Err(TaskError::Missing("no other node is connected".to_owned()))
+            };
 
             let after_scan = pause_after(self.local.readers.row_count(), self.local.readers.footprint());
             pause = interval.max(match outcome {
                 Ok(Verdict::Confirmed | Verdict::ConfirmedByMajority) => after_scan,
-                Err(_) if !self.peers.any_connected() => Duration::ZERO,
+                _ if !has_source => Duration::ZERO,
                 _ => after_scan.min(RETRY_PAUSE_MAX),
             });
             match outcome {
@@ -65,9 +70,6 @@ impl Integrity {
     }
 
     async fn round(&self) -> Result<Verdict, TaskError> {
-        if !self.peers.any_connected() && !self.needs_every_source(None).await? {
-            return Err(TaskError::Missing("no other node is connected".to_owned()));
-        }
         let point = {
             let store = self.state.store.read();
             DigestPoint {
