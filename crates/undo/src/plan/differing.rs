@@ -46,7 +46,7 @@ impl Differing {
         let is_derived = sides().any(|side| side.is_derived(path));
         let manner = manner(path, step, earlier.as_ref(), live.as_ref());
         let is_opaque = live.as_ref().is_some_and(|live| live.object.is_none());
-        let absent_value = earlier_value.as_deref().filter(|_| live.is_none());
+        let absent_value = if live.is_none() { earlier_value.as_deref() } else { None };
         let objection = absent_value.and_then(|value| objection(path.resource, value));
         let both_values = earlier_value.as_deref().zip(live_value.as_deref());
         let has_other_encoding = manner == Some(Manner::Update)

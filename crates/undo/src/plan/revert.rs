@@ -239,10 +239,10 @@ impl<'a> Draft<'a> {
         let mut needed = BTreeSet::new();
         let mut left = BTreeSet::new();
         for ((step, differing), is_written) in self.objects.iter().zip(written) {
-            match layout.path(&step.key).filter(|_| differing.returns()) {
-                Some(path) if *is_written => needed.extend(layout.containers(path)),
-                Some(_) if differing.manner == Some(Manner::Restore) => left.extend([step.key.to_vec()]),
-                _ => {}
+            if *is_written && differing.returns() {
+                needed.extend(layout.path(&step.key).into_iter().flat_map(|path| layout.containers(path)));
+            } else if differing.manner == Some(Manner::Restore) {
+                left.insert(step.key.to_vec());
             }
         }
         &needed & &left

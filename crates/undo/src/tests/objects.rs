@@ -180,7 +180,8 @@ fn a_revert_runs_no_job_again_that_may_have_expired() {
 #[test]
 fn a_job_that_finished_after_the_point_does_not_run_again() {
     let mut history = History::default();
-    let [finished, interrupted] = ["jobs/shop/finished", "jobs/shop/interrupted"];
+    let finished = "jobs/shop/finished";
+    let interrupted = "jobs/shop/interrupted";
     history.create_all(&[finished, interrupted]);
     let point = history.revision();
     history.patch(finished, json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } }));

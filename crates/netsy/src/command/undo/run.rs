@@ -59,7 +59,11 @@ impl<'a> Run<'a> {
 
     /// The lines of a plan's listing for the volumes that will be protected.
     pub fn list_endangered(&self, review: &Review) -> String {
-        let volumes = review.rescue.volumes.keys().filter(|_| self.is_first_plan());
+        if !self.is_first_plan() {
+            return String::new();
+        }
+
+        let volumes = review.rescue.volumes.keys();
         volumes.map(|key| format!("  retain  {} (at once, and until its claim is bound again)\n", text(key))).collect()
     }
 
