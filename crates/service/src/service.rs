@@ -7,6 +7,7 @@ use crate::deadline::until;
 use crate::errors::{self, timed_out};
 use crate::forward::FromPeers;
 use crate::kv::encode;
+use crate::kv::plan::PlanQueue;
 use crate::metrics::Metrics;
 use crate::migration::{self, Migrator};
 use crate::status::Status;
@@ -66,8 +67,7 @@ pub struct Service {
     pub(crate) snapshots: Arc<Semaphore>,
     /// Admits one Usage call at a time.
     pub(crate) usage_scan: Semaphore,
-    /// Admits one WritePlan call at a time.
-    pub(crate) plan: Semaphore,
+    pub(crate) plans: PlanQueue,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) migrator: Migrator,
     /// The certificates of the client port, in etcd mode. The node knows only those of the peer port.
@@ -106,7 +106,7 @@ impl Service {
             forwarding: Gate::new(netsy_node::WAITING_BYTES_MAX),
             snapshots: Arc::new(Semaphore::new(crate::snapshot::CONCURRENT_MAX)),
             usage_scan: Semaphore::new(1),
-            plan: Semaphore::new(1),
+            plans: PlanQueue::default(),
             traffic,
             migrator: Migrator::default(),
             client_tls: OnceLock::new(),

@@ -8,12 +8,42 @@ use crate::request::{ETCD_ENVELOPE_BYTES, decode};
 use crate::service::Service;
 use crate::status::{Code, Status};
 use bytes::Bytes;
-use netsy_api::plan::{BYTES_MAX, WRITES_MAX, WritePlanRequest};
+use netsy_api::plan::{BYTES_MAX, PlannedWrite, WRITES_MAX, WritePlanRequest};
 use netsy_mvcc::plan::Plan;
+use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use std::collections::BTreeMap;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 const WRITES_FIELD: u32 = 1;
+/// Enough for one plan of any size to wait for another.
+const QUEUE_BYTES_MAX: usize = 2 * (BYTES_MAX + WRITES_MAX * size_of::<PlannedWrite>());
+
+/// Admits one plan at a time, because a few would take all the memory for pending writes.
+pub(crate) struct PlanQueue {
+    bytes: Semaphore,
+    turn: Semaphore,
+}
+
+impl Default for PlanQueue {
+    fn default() -> Self {
+        Self { bytes: Semaphore::new(QUEUE_BYTES_MAX), turn: Semaphore::new(1) }
+    }
+}
+
+impl PlanQueue {
+    /// Waits for the plan's turn, unless the queue is full. An empty plan, which only probes, needs none.
+    async fn enter(&self, request: &WritePlanRequest) -> Result<Option<[SemaphorePermit<'_>; 2]>, Status> {
+        if request.writes.is_empty() {
+            return Ok(None);
+        }
+
+        let busy = || Status::new(Code::Unavailable, "netsy: too many plans are being written: try again");
+        let bytes = request.encoded_len() + size_of_val(&request.writes[..]);
+        let space = self.bytes.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|_| busy())?;
+        Ok(Some([space, self.turn.acquire().await.map_err(|_| busy())?]))
+    }
+}
 
 fn invalid(why: String) -> Status {
     Status::new(Code::InvalidArgument, format!("netsy: {why}"))
@@ -68,9 +98,7 @@ pub(crate) async fn write_plan(
         return Err(Status::unimplemented("netsy: this cluster follows etcd, which has no plans: write each key"));
     }
     service.check_writable()?;
-    // A few plans would take all the memory for pending writes.
-    let busy = |_| Status::new(Code::Unavailable, "netsy: another plan is being written: try again");
-    let _turn = (!request.writes.is_empty()).then(|| service.plan.try_acquire()).transpose().map_err(busy)?;
+    let _turn = until(cx.deadline, timed_out, service.plans.enter(&request)).await??;
     let plan = Plan { request, put_bytes_max: service.request_bytes_max.saturating_sub(ETCD_ENVELOPE_BYTES) };
     let written = until(cx.deadline, timed_out, service.node.write_plan(cx.caller.clone(), cx.writer(), plan)).await?;
     Ok(Body::of(&written.map_err(status)?.map_err(refused)?))
@@ -79,7 +107,7 @@ pub(crate) async fn write_plan(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_api::plan::PlannedWrite;
+    use futures::FutureExt;
 
     #[test]
     fn an_invalid_plan_is_refused_with_the_write_at_fault() {
@@ -97,6 +125,21 @@ mod tests {
             let message = check(write).expect_err("invalid").message;
             assert!(message.contains(&format!("write 1 of the plan {problem}")), "{message}");
         }
+    }
+
+    #[test]
+    fn a_plan_waits_for_another_unless_the_queue_is_full() {
+        let write = PlannedWrite { key: "a".into(), value: vec![0; BYTES_MAX - 64].into(), ..PlannedWrite::default() };
+        let largest = WritePlanRequest { writes: vec![write], skip_conflicts: false };
+        let queue = PlanQueue::default();
+
+        let first = queue.enter(&largest).now_or_never().expect("its turn").expect("admitted");
+        let mut second = Box::pin(queue.enter(&largest));
+        assert!(second.as_mut().now_or_never().is_none());
+        assert!(queue.enter(&largest).now_or_never().expect("refused at once").is_err());
+
+        drop(first);
+        assert!(second.now_or_never().expect("its turn").is_ok());
     }
 
     #[test]
