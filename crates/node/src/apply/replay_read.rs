@@ -5,7 +5,7 @@
 use crate::apply::history::stored_at;
 use crate::apply::store::SharedStore;
 use crate::watch::{CommittedEvents, HistoryBatch, HistoryError, event_bytes};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_localdb::{Error, Readers, RowMeta, RowMutation};
 use netsy_mvcc::watch_match::Matcher;
@@ -24,7 +24,6 @@ const INDEX_VISITS_MAX: usize = 65_536;
 /// So many visits cost a fraction of one skipped row.
 const VISITS_PER_SKIP: usize = 8;
 const INDEX_EVENTS_MAX: usize = 2_048;
-const BLOCK_BYTES_MAX: usize = 32 << 10;
 
 /// The arguments of [`History::read`](crate::watch::History::read).
 pub(super) struct Request {
@@ -40,31 +39,6 @@ struct Collected {
     bytes: usize,
     events: usize,
     skipped: usize,
-    blocks: Blocks,
-}
-
-/// Copies the keys and values of one revision into few allocations, which grow with that revision. Revisions
-/// share none, because a slow stream is charged only for the revisions that it keeps.
-#[derive(Default)]
-struct Blocks {
-    free: BytesMut,
-    copied: usize,
-}
-
-impl Blocks {
-    fn copy(&mut self, key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
-        let length = key.len() + value.len();
-        if self.free.capacity() < length {
-            self.free = BytesMut::with_capacity(self.copied.min(BLOCK_BYTES_MAX).max(length));
-        }
-        self.copied += length;
-
-        let mut copy = |bytes: &[u8]| {
-            self.free.extend_from_slice(bytes);
-            self.free.split().freeze()
-        };
-        (copy(key), copy(value))
-    }
 }
 
 impl Request {
@@ -94,7 +68,7 @@ impl Request {
 
     fn nothing(&self) -> Collected {
         let batch = HistoryBatch { revisions: vec![], through: Revision(self.from.0 - 1) };
-        Collected { batch, bytes: 0, events: 0, skipped: 0, blocks: Blocks::default() }
+        Collected { batch, bytes: 0, events: 0, skipped: 0 }
     }
 
     /// Reads whole revisions from the row at `first`, until the batch is full or has skipped too many rows.
@@ -112,13 +86,11 @@ impl Request {
                     return false;
                 }
                 collected.batch.through = row.revision;
-                collected.blocks = Blocks::default();
             }
 
             match row.what {
                 RowMutation::Put { key, .. } | RowMutation::Delete { key } if matcher.has_match(key) => {
-                    let event = event(key, &row, &mut collected.blocks);
-                    collected.push(event);
+                    collected.push(event(key, &row));
                 }
                 _ => collected.skipped += 1 + row.what.payload_bytes() / BYTES_PER_SKIP,
             }
@@ -183,24 +155,21 @@ impl Collected {
 }
 
 /// `row` must change `key`.
-fn event(key: &[u8], row: &RowMeta<'_>, blocks: &mut Blocks) -> Event {
-    let mod_revision = row.revision;
+fn event(key: &[u8], row: &RowMeta<'_>) -> Event {
+    let deleted = KvRef {
+        key: Bytes::copy_from_slice(key),
+        create_revision: Revision(0),
+        mod_revision: row.revision,
+        version: 0,
+        lease: LeaseId(0),
+        value: ValueRef::Omitted,
+    };
     let RowMutation::Put { create_revision, version, lease, value, .. } = row.what else {
-        let (key, _) = blocks.copy(key, &[]);
-        let kv = KvRef {
-            key,
-            create_revision: Revision(0),
-            mod_revision,
-            version: 0,
-            lease: LeaseId(0),
-            value: ValueRef::Omitted,
-        };
-        return Event { kind: EventKind::Delete, kv, prev: None };
+        return Event { kind: EventKind::Delete, kv: deleted, prev: None };
     };
 
-    let (key, value) = blocks.copy(key, value.unwrap_or_default());
-    let kv = KvRef { key, create_revision, mod_revision, version, lease, value: ValueRef::Here(value) };
-    Event { kind: EventKind::Put, kv, prev: None }
+    let value = ValueRef::Here(Bytes::copy_from_slice(value.unwrap_or_default()));
+    Event { kind: EventKind::Put, kv: KvRef { create_revision, version, lease, value, ..deleted }, prev: None }
 }
 
 #[cfg(test)]
