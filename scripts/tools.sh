@@ -5,7 +5,7 @@
 # Usage: scripts/tools.sh TOOL...      actionlint, cargo-deny, cargo-machete, etcdctl, helm, mdbook, mypy, rclone, ruff,
 #                                        seaweedfs, shellcheck, vault: from conda-forge (micromamba, mamba or conda)
 #                                      gcc-x86_64, gcc-aarch64: from conda-forge, a C compiler that links with glibc 2.28
-#                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
+#                                      moto: from PyPI (Python 3.15 with venv); azurite: from npm; s3s: built by cargo
 #                                      tree-sitter: from PyPI, with Rust's grammar, for tree-sitter/bin/python
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
 #                                      etcd36: the same for the version that kubeadm ships
@@ -41,15 +41,15 @@ conda_forge() {
   ln -sfn "../$1-$2/bin/$3" "$tools/bin/$3"
 }
 
-# gcc_for ARCH SUBDIR. Unlike the other tools, it has no fallback: the system's compiler links with the system's glibc.
+# gcc_for ARCH SUBDIR VERSION. Unlike the other tools, it has no fallback: the system's compiler links with the system's glibc.
 gcc_for() {
-  local prefix="$tools/gcc-$1-14.3.0" client
+  local prefix="$tools/gcc-$1-$3" client
   if [[ ! -x "$prefix/bin/$1-conda-linux-gnu-gcc" ]]; then
     client="$(command -v micromamba || command -v mamba || command -v conda)" || fail "gcc-$1 needs 'micromamba' in PATH"
-    echo "scripts/tools.sh: installing gcc for $1"
+    echo "scripts/tools.sh: installing gcc $3 for $1"
     rm -rf "$prefix"
     "$client" create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge \
-      "gcc_impl_$2=14.3.0" "sysroot_$2=2.28"
+      "gcc_impl_$2=$3" "sysroot_$2=2.28"
   fi
   # This file makes every binary search the prefix for libraries (RPATH).
   rm -f "$prefix"/lib/gcc/*/*/specs
@@ -57,15 +57,15 @@ gcc_for() {
   local libraries="$prefix/$1-conda-linux-gnu/sysroot/lib64" emulator=()
   [[ "$1" == "$(uname -m)" ]] || emulator=("qemu-$1")
   printf '#!/usr/bin/env bash\nexec %s "$@"\n' "$(printf '%q ' "${emulator[@]}" "$libraries/ld-2.28.so" --library-path \
-    "$libraries:$prefix/lib/gcc/$1-conda-linux-gnu/14.3.0")" >"$prefix/run"
+    "$libraries:$prefix/lib/gcc/$1-conda-linux-gnu/$3")" >"$prefix/run"
   chmod +x "$prefix/run"
-  ln -sfn "gcc-$1-14.3.0" "$tools/gcc-$1"
+  ln -sfn "gcc-$1-$3" "$tools/gcc-$1"
 }
 
 moto() {
   local requirements="$root/scripts/requirements.txt" venv="$tools/venv"
   cmp -s "$requirements" "$venv/.installed" && return
-  command -v python3 >/dev/null || fail "moto needs 'python3' in PATH: install Python 3.10 or later with venv"
+  command -v python3 >/dev/null || fail "moto needs 'python3' in PATH: install Python 3.15 or later with venv"
   echo "scripts/tools.sh: installing moto"
   python3 -m venv --clear "$venv"
   "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --no-deps -r "$requirements"
@@ -75,22 +75,26 @@ moto() {
 # tree_sitter REQUIREMENT...
 tree_sitter() {
   local venv="$tools/tree-sitter"
-  cmp -s - "$venv/.installed" <<<"$*" && return
-  command -v python3 >/dev/null || fail "tree-sitter needs 'python3' in PATH: install Python 3.11 or later with venv"
+  command -v python3 >/dev/null || fail "tree-sitter needs 'python3' in PATH: install Python 3.15 or later with venv"
+
+  # The lint scripts run in this environment, so it must follow an upgrade of Python.
+  local stamp
+  stamp="$(python3 --version) $*"
+  cmp -s - "$venv/.installed" <<<"$stamp" && return
 
   echo "scripts/tools.sh: installing $*"
   python3 -m venv --clear "$venv"
   "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --no-deps "$@"
-  echo "$*" >"$venv/.installed"
+  echo "$stamp" >"$venv/.installed"
 }
 
 azurite() {
   local binary="azurite-$1/node_modules/.bin/azurite-blob"
   if [[ ! -x "$tools/$binary" ]]; then
-    command -v npm >/dev/null || fail "Azurite needs 'npm' in PATH: install Node.js 20 or later"
+    command -v npm >/dev/null || fail "Azurite needs 'npm' in PATH: install Node.js 26 or later"
     echo "scripts/tools.sh: installing Azurite $1"
     # --before pins the transitive dependencies.
-    npm install --before=2025-09-01 --loglevel=error --no-audit --no-fund --ignore-scripts --prefix "$tools/azurite-$1" "azurite@$1"
+    npm install --before=2027-01-01 --loglevel=error --no-audit --no-fund --ignore-scripts --prefix "$tools/azurite-$1" "azurite@$1"
   fi
   ln -sfn "../$binary" "$tools/bin/azurite-blob"
 }
@@ -109,7 +113,7 @@ s3s() {
 etcd() {
   local prefix="$tools/etcd-$1" module="go.etcd.io/etcd/tests/v3@v$1" download pair
   if [[ ! -x "$prefix/bin/etcdutl" ]]; then
-    command -v go >/dev/null || fail "etcd $1 needs 'go' in PATH: install Go 1.26 or later"
+    command -v go >/dev/null || fail "etcd $1 needs 'go' in PATH: install Go 1.27 or later"
     echo "scripts/tools.sh: building etcd $1"
     download="$(cd / && go mod download -json "$module")" || fail "cannot download $module: $download"
     [[ "$download" == *"\"Sum\": \"$2\""* ]] || fail "$module does not have the checksum $2"
@@ -130,7 +134,7 @@ etcd() {
 seaweedfs() {
   local prefix="$tools/seaweedfs-$1" module="github.com/seaweedfs/seaweedfs@v$1" download
   if [[ ! -x "$prefix/bin/weed" ]]; then
-    command -v go >/dev/null || fail "SeaweedFS $1 needs 'go' in PATH: install Go 1.26 or later"
+    command -v go >/dev/null || fail "SeaweedFS $1 needs 'go' in PATH: install Go 1.27 or later"
     echo "scripts/tools.sh: building SeaweedFS $1"
     download="$(cd / && go mod download -json "$module")" || fail "cannot download $module: $download"
     [[ "$download" == *"\"Sum\": \"$2\""* ]] || fail "$module does not have the checksum $2"
@@ -153,14 +157,14 @@ flock 9
 for tool; do
   case "$tool" in
   actionlint) conda_forge actionlint 1.7.12 actionlint ;;
-  azurite) azurite 3.35.0 ;;
+  azurite) azurite 3.38.0 ;;
   cargo-deny) conda_forge cargo-deny 0.19.0 cargo-deny ;;
   cargo-machete) conda_forge cargo-machete 0.9.1 cargo-machete ;;
   etcd36) etcd 3.6.5 h1:4GcDq8+3FJfEEml52jqevuBbhZgkybbfT/JZtBFMHmA= etcd36 ;;
   etcd37) etcd 3.7.3 h1:zQEpHCKe1ZGEL67G4B/dvNXH7hZcP0BQM90ltrwecR4= etcd37 ;;
   etcdctl) conda_forge etcd 3.4.16 etcdctl ;;
-  gcc-aarch64) gcc_for aarch64 linux-aarch64 ;;
-  gcc-x86_64) gcc_for x86_64 linux-64 ;;
+  gcc-aarch64) gcc_for aarch64 linux-aarch64 15.2.0 ;;
+  gcc-x86_64) gcc_for x86_64 linux-64 16.2.0 ;;
   helm) conda_forge kubernetes-helm 4.2.0 helm ;;
   mdbook) conda_forge mdbook 0.5.2 mdbook ;;
   moto) moto ;;
