@@ -51,7 +51,7 @@ fi
 NETSY_BIN=$(realpath "$NETSY_BIN")
 export NETSY_BIN
 if ! command -v go >/dev/null; then
-    echo "no go: the tests are a Go module; install Go 1.26 or later" >&2
+    echo "no go: the tests are a Go module; install Go 1.27 or later" >&2
     exit 2
 fi
 

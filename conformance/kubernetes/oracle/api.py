@@ -52,7 +52,7 @@ class Key(NamedTuple):
     name: str
 
     @staticmethod
-    def of(item: Object) -> "Key":
+    def of(item: Object) -> Key:
         namespace = item["metadata"].get("namespace", "")
         kind = Kind(item["apiVersion"], item["kind"], is_namespaced=bool(namespace))
         return Key(kind, namespace, item["metadata"]["name"])
