@@ -196,7 +196,7 @@ fn run(state: &WalState, database: &Path) {
                 continue;
             }
         };
-        if e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_IOERR_FSYNC) {
+        if e.sqlite_extended_error_code() == Some(ffi::SQLITE_IOERR_FSYNC) {
             tracing::error!(
                 event = "checkpoint_not_synced",
                 database = %database.display(),
@@ -262,7 +262,7 @@ pub(crate) fn preallocate_wal(conn: &Connection, database: &Path) -> Result<(), 
     let pieces = wal_bytes / frame_bytes / INDEX_FRAMES + 1;
     grow_wal_index(conn, pieces as u32, INDEX_BYTES).map_err(|e| {
         // SQLite's error code for a WAL index that cannot grow.
-        if e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_IOERR_SHMSIZE) {
+        if e.sqlite_extended_error_code() == Some(ffi::SQLITE_IOERR_SHMSIZE) {
             return Error::DiskFull { path: DataDir::companion(database, "-shm"), doing: DOING };
         }
         Error::sqlite(database, DOING, e)

@@ -56,7 +56,7 @@ impl CommitMark {
         netsy_runtime::serving::assert_may_wait();
         let entry = u128::from(index.0) << 64 | u128::from(term.0);
         let record = [entry.to_be_bytes(), check_value(entry, self.incarnation).to_be_bytes()];
-        for copy in self.map.chunks_exact_mut(RECORD_BYTES) {
+        for copy in self.map.as_chunks_mut::<RECORD_BYTES>().0 {
             copy.copy_from_slice(record.as_flattened());
             compiler_fence(Ordering::SeqCst);
         }
@@ -69,7 +69,8 @@ impl CommitMark {
 }
 
 fn decode(file: &[u8], incarnation: Incarnation) -> Option<(LogIndex, Term)> {
-    file.chunks_exact(RECORD_BYTES).find_map(|copy| {
+    let (copies, _) = file.as_chunks::<RECORD_BYTES>();
+    copies.iter().find_map(|copy| {
         let entry = u128::from_be_bytes(*copy.first_chunk()?);
         let valid = u128::from_be_bytes(*copy.last_chunk()?) == check_value(entry, incarnation);
         valid.then_some((LogIndex((entry >> 64) as u64), Term(entry as u64)))

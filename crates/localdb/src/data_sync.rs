@@ -244,7 +244,7 @@ mod tests {
             // SAFETY: the VFS opened the file, and the connection is idle.
             unsafe { (*wal.byte_add(offset).cast::<Extension>()).fd = cannot_sync.as_raw_fd() };
             let error = conn.execute_batch("INSERT INTO t VALUES (1)").expect_err("not durable");
-            assert_eq!(error.sqlite_error().map(|error| error.extended_code), Some(ffi::SQLITE_IOERR_FSYNC));
+            assert_eq!(error.sqlite_extended_error_code(), Some(ffi::SQLITE_IOERR_FSYNC));
             drop(conn);
         }
     }

@@ -9,10 +9,9 @@ use crate::damage::Damage;
 use crate::row_codec::Columns;
 use netsy_api::ids::Position;
 use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params};
 use std::cell::RefCell;
-use std::ffi::CStr;
+use std::ffi::{CStr, c_void};
 use std::ops::RangeInclusive;
 
 /// Returns whether the scan stops at the row in these arguments.
@@ -72,7 +71,7 @@ pub(crate) fn visit_rows(
     };
 
     let visitor: Visitor<'_> = RefCell::new(&mut stops_at);
-    let pointer = ToSqlOutput::Pointer((std::ptr::from_ref(&visitor).cast(), VISITOR_TYPE, None));
+    let pointer = (std::ptr::from_ref(&visitor).cast_mut().cast::<c_void>(), VISITOR_TYPE);
     let sql = if with_values { SCAN_VALUES } else { SCAN_KEYS };
     conn.prepare_cached(sql)?.exists(params![positions.start(), positions.end(), pointer])?;
     Ok(outcome)

@@ -430,7 +430,7 @@ impl Writer {
 
     fn failed(&self, doing: &'static str, e: rusqlite::Error) -> Error {
         // The writer inserts no key twice, so a duplicate comes from a stale page.
-        let duplicate = e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_CONSTRAINT_PRIMARYKEY);
+        let duplicate = e.sqlite_extended_error_code() == Some(ffi::SQLITE_CONSTRAINT_PRIMARYKEY);
         let e = if duplicate { corrupt(e) } else { e };
         self.shared.record_if_damage(Error::sqlite(self.path(), doing, e))
     }

@@ -508,12 +508,12 @@ mod any {
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+            netsy_net::tls::provider().signature_verification_algorithms.supported_schemes()
         }
     }
 
     pub fn config(shown: Option<(String, String)>) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(netsy_net::tls::provider())
             .with_safe_default_protocol_versions()
             .expect("versions")
             .dangerous()

@@ -130,7 +130,7 @@ async fn a_server_without_an_identity_is_verified_by_host_name() {
     let ca = Ca::new();
     let plain = || Leaf { uris: vec![], ..Leaf::of("") };
     let (cert, key) = ca.issue(&plain());
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = rustls::ServerConfig::builder_with_provider(netsy_net::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_no_client_auth()

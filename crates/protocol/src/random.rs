@@ -2,7 +2,7 @@
 
 use netsy_api::ids::Nonce;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// Two 64-bit SplitMix generators. The 128-bit seed keeps the nonces of different processes distinct.
 #[derive(Clone, Debug)]

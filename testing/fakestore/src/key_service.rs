@@ -3,7 +3,6 @@
 //! It follows their REST references, and has never been compared with the real services. It encrypts nothing: a ciphertext
 //! is an index into a table. A key of any name exists.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -106,7 +105,7 @@ async fn serve(socket: TcpStream, tls: TlsAcceptor, state: Arc<Mutex<State>>) {
     }
 }
 
-async fn handle(request: Request<Incoming>, state: Arc<Mutex<State>>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn handle(request: Request<Incoming>, state: Arc<Mutex<State>>) -> Result<Response<Full<Bytes>>, !> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap_or_default().to_bytes();
     let reply = state.lock().route(&Call { head, body: String::from_utf8_lossy(&body).into_owned() });

@@ -204,6 +204,7 @@ impl FakeStore {
 }
 
 fn tls_acceptor(certificate: Vec<u8>, key: Vec<u8>) -> std::io::Result<TlsAcceptor> {
+    #[expect(deprecated, reason = "netsy is built with this provider alone")]
     let config = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| {

@@ -1,6 +1,5 @@
 //! The HTTP server: connections, fault injection and request handlers.
 
-use std::convert::Infallible;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -398,9 +397,9 @@ fn xml(code: StatusCode, text: String) -> HttpResponse {
 }
 
 fn finish(head: http::response::Builder, body: Bytes) -> HttpResponse {
-    let body = Full::new(body).map_err(|e: Infallible| match e {}).boxed();
+    let body = Full::new(body).map_err(|never| never).boxed();
     head.body(body).unwrap_or_else(|_| {
-        let mut plain = Response::new(Full::new(Bytes::new()).map_err(|e: Infallible| match e {}).boxed());
+        let mut plain = Response::new(Full::new(Bytes::new()).map_err(|never| never).boxed());
         *plain.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         plain
     })
@@ -431,5 +430,5 @@ async fn corrupt(response: HttpResponse, kind: &FaultKind) -> HttpResponse {
             _ => {}
         }
     }
-    Response::from_parts(head, Full::new(Bytes::from(bytes)).map_err(|e: Infallible| match e {}).boxed())
+    Response::from_parts(head, Full::new(Bytes::from(bytes)).map_err(|never| never).boxed())
 }

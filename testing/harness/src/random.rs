@@ -1,7 +1,7 @@
 //! A small seeded random source. A failing run prints its seed, so that it can be reproduced.
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// SplitMix64, which is good enough for picking keys and timings.
 #[derive(Clone, Debug)]

@@ -17,7 +17,6 @@ use netsy_bucket::read::ReadError;
 use netsy_runtime::progress::Progress;
 use std::cell::Cell;
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -64,7 +63,7 @@ pub async fn follow(
     retention: Option<Retention>,
     progress: &Progress,
     report: &dyn Fn(Followed),
-) -> Result<Infallible> {
+) -> Result<!> {
     let follower = Follower { source, target, report, lacks_key: Cell::new(false), is_unused: Cell::new(false) };
     let mut last: Option<Mutex<Head>> = None;
     loop {

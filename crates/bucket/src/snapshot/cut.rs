@@ -7,7 +7,7 @@
 
 use netsy_api::ids::Position;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// Average uncompressed size of a part, in bytes.
 pub const PART_BYTES_TARGET: usize = 8 << 20;

@@ -2,7 +2,7 @@
 
 use super::undo::{OldBytes, read_record, undo_dir, unhex};
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io;

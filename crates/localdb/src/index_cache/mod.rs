@@ -62,7 +62,7 @@ pub(crate) fn tally(database: &Path, commits: u64) -> Option<(Tally, Extent)> {
         if !deleted.contains(row.head.position.0) {
             tally.add(row, checksum);
         }
-        Ok::<_, std::convert::Infallible>(())
+        Ok::<_, !>(())
     });
     Some((tally, Extent { last, rows_bytes: rows.0.end, deleted: deleted.len(), ..extent }))
 }

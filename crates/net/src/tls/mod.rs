@@ -28,6 +28,7 @@ pub use material::ExpiryWarning;
 pub use operator::OperatorTls;
 pub use presented::Presented;
 pub use private_key::private_key;
+pub use provider::provider;
 pub use reload::CertificateFiles;
 pub use reload::{RELOAD_INTERVAL, Reload};
 pub use store::{ClientTls, TlsStore};

@@ -18,8 +18,12 @@ static P521_SHA384: Algorithm = &Ecdsa { curve: Curve::P521, hash: &SHA384, id: 
 static P521_SHA512: Algorithm = &Ecdsa { curve: Curve::P521, hash: &SHA512, id: alg_id::ECDSA_SHA512 };
 
 /// The provider for all connections of clients, operators and peers.
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        #[expect(
+            deprecated,
+            reason = "the provider with post-quantum key exchange is a second cryptography library to build"
+        )]
         let ring = rustls::crypto::ring::default_provider();
         let signature_verification_algorithms = extend(ring.signature_verification_algorithms);
         Arc::new(CryptoProvider { signature_verification_algorithms, key_provider: &Keys, ..ring })

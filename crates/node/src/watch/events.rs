@@ -49,7 +49,7 @@ pub struct Encoded {
     /// All events.
     pub bytes: Bytes,
     /// The end offset of each event in `bytes`.
-    pub ends: SmallVec<[usize; 2]>,
+    pub ends: SmallVec<usize, 2>,
 }
 
 impl Encoded {

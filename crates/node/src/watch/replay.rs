@@ -62,7 +62,7 @@ struct Matched {
 }
 
 /// Most revisions match one target, and replay's cost is mostly allocations.
-type Hits = SmallVec<[(u32, Selection); 1]>;
+type Hits = SmallVec<(u32, Selection), 1>;
 
 /// What a round found for its targets.
 struct Found {

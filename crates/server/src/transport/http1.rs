@@ -17,7 +17,6 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use netsy_service::body::LongBody;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
@@ -65,15 +64,15 @@ where
         let shared = shared.clone();
         let upgrade_slot = upgrade_slot.clone();
         let into_body = move |content| match content {
-            Content::Whole(bytes) => Full::new(bytes).map_err(|never| match never {}).boxed_unsync(),
+            Content::Whole(bytes) => Full::new(bytes).map_err(|never| never).boxed_unsync(),
             Content::Long(long) => chunked(pieces(long, shared)),
             Content::Stream(items) => chunked(items.map(Ok)),
             Content::Upgrade(session) => {
                 *upgrade_slot.lock() = Some((on_upgrade, session));
-                Empty::new().map_err(|never| match never {}).boxed_unsync()
+                Empty::new().map_err(|never| never).boxed_unsync()
             }
         };
-        routes.clone().exchange(exchange).map(|response| Ok::<_, Infallible>(response.map(into_body)))
+        routes.clone().exchange(exchange).map(|response| Ok::<_, !>(response.map(into_body)))
     });
     let mut connection = pin!(
         hyper::server::conn::http1::Builder::new()

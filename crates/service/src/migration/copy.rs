@@ -14,7 +14,6 @@ use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_mvcc::mirror::Step;
 use netsy_node::export::StateExport;
-use std::convert::Infallible;
 use std::io;
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -43,12 +42,12 @@ impl Follower<'_> {
                 %error,
                 "cannot record etcd's changes during the copy; reading the rest from its history afterwards"
             );
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         tokio::select! {
             biased;
             outcome = self.copy_and_replay(record, &spool) => outcome,
-            never = recording => match never {},
+            never = recording => never,
         }
     }
 

@@ -11,7 +11,6 @@ use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_mvcc::mirror::Step;
 use netsy_node::Node;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -101,7 +100,7 @@ async fn lead(service: &Service, term: Term) -> Result<(), MigrationError> {
         () = operator_intervened => Ok(()),
         outcome = follower.work(&record) => outcome,
         outcome = follower.abort_if_behind(), if !is_aborted(&record) => outcome,
-        never = follower.handle_alarms_repeatedly() => match never {},
+        never = follower.handle_alarms_repeatedly() => never,
     }
 }
 
@@ -138,7 +137,7 @@ impl Follower<'_> {
                 biased;
                 outcome = self.tail() => outcome,
                 outcome = self.serve_cutovers() => outcome,
-                never = self.poll_repeatedly() => match never {},
+                never = self.poll_repeatedly() => never,
             },
             // The Primary that began this attempt is gone.
             State::Fencing => self.abandon(record).await,
@@ -160,7 +159,7 @@ impl Follower<'_> {
         self.abort(why.unwrap_or_default()).await
     }
 
-    async fn poll_repeatedly(&self) -> Infallible {
+    async fn poll_repeatedly(&self) -> ! {
         loop {
             let polling = self.polling.lock().await;
             self.shared.report("poll", self.poll().await);
@@ -211,7 +210,7 @@ impl Follower<'_> {
     }
 
     /// The alarm of an abandoned attempt may take effect at any later time.
-    async fn handle_alarms_repeatedly(&self) -> Infallible {
+    async fn handle_alarms_repeatedly(&self) -> ! {
         loop {
             self.shared.report("alarms", self.handle_alarms().await);
             sleep(POLL_INTERVAL).await;

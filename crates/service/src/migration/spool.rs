@@ -15,7 +15,6 @@ use netsy_api::ids::Revision;
 use netsy_mvcc::mirror::Step;
 use netsy_runtime::progress::Progress;
 use prost::Message;
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::pin::pin;
@@ -37,7 +36,7 @@ impl Spool {
     pub(super) async fn record(
         &self,
         responses: impl Stream<Item = Result<WatchResponse, Failure>>,
-    ) -> Result<Infallible, MigrationError> {
+    ) -> Result<!, MigrationError> {
         let mut responses = pin!(responses);
         while self.file.len() < self.bytes_max {
             let mut frame = WatchResponse::default();

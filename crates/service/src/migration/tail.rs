@@ -17,7 +17,6 @@ use netsy_api::mvccpb::KeyValue;
 use netsy_api::mvccpb::event::EventType;
 use netsy_api::record::migration::State;
 use netsy_mvcc::mirror::Step;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::Streaming;
@@ -47,7 +46,7 @@ impl Follower<'_> {
         self.commit(vec![transition(&record, record.entering(State::Copying))]).await
     }
 
-    async fn watch(&self, stall_timeout: &mut Duration) -> Result<Infallible, MigrationError> {
+    async fn watch(&self, stall_timeout: &mut Duration) -> Result<!, MigrationError> {
         let member = self.etcd.member().await?;
         let start = self.node.revision();
         let first = tokio::select! {

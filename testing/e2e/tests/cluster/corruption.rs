@@ -76,7 +76,8 @@ impl Damage {
 fn content(path: &Path, target: Target) -> Vec<u8> {
     let mut bytes = fs::read(path).expect("read");
     if target == Target::Wal && bytes.len() > 32 {
-        let frames = bytes[32..].chunks_exact(PAGE + 24).take_while(|frame| frame[8..16] == bytes[16..24]).count();
+        let (frames, _) = bytes[32..].as_chunks::<{ PAGE + 24 }>();
+        let frames = frames.iter().take_while(|frame| frame[8..16] == bytes[16..24]).count();
         bytes.truncate(32 + frames * (PAGE + 24));
     }
     bytes

@@ -230,7 +230,7 @@ mod suite_browser {
         await_true_roles(&mut browser, &store, watched, None).await;
         let client = nodes.node(watched).client().await;
         let load = tokio::spawn(async move {
-            for number in 0_u64.. {
+            for number in 0..u64::MAX {
                 // A put in flight during the failover may fail.
                 let _ = client.try_put(netsy_e2e::ops::put(format!("key-{}", number % 700), "secret")).await;
                 // Varies the rate, so that the charts are not flat.

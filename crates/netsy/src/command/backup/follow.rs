@@ -60,7 +60,7 @@ pub fn run(
                 };
                 let follow = netsy_backup::follow(source.clone(), bucket, retention.get(), progress, &report);
                 tokio::select! {
-                    failed = follow => return anyhow::Ok(failed?),
+                    Err(error) = follow => return anyhow::Result::<!>::Err(error.into()),
                     () = removed(target) => {}
                 }
                 reporter.failed(&format!("{name}: the backup is no longer restorable: its directory was deleted"));
@@ -68,7 +68,7 @@ pub fn run(
         };
 
         tokio::select! {
-            failed = follow => return failed.map(|never| match never {}),
+            Err(error) = follow => return Err(error),
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }

@@ -10,7 +10,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use netsy_api::ids::{Revision, UnixMillis};
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -85,7 +84,7 @@ pub async fn serve(listener: TcpListener, status: watch::Receiver<Status>) {
     serve_each(listener, move |stream| {
         let status = status.clone();
         let respond = service_fn(move |request: Request<Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(status.borrow().response(request.uri().path())))
+            std::future::ready(Ok::<_, !>(status.borrow().response(request.uri().path())))
         });
         let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), respond);
         tokio::time::timeout(CONNECTION_TIMEOUT, connection)

@@ -14,7 +14,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use netsy_runtime::progress::Progress;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -127,7 +126,7 @@ pub async fn serve(listener: TcpListener, site: Arc<Site>) {
     .await;
 }
 
-async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
+async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, !> {
     let host = request.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     if !is_loopback(host) {
         return Ok(refusal(StatusCode::FORBIDDEN, "the Host is not loopback: open the address that netsy ui printed"));

@@ -65,6 +65,10 @@ impl SystemRoots {
 /// Trusts the PEM certificates in `bundle` and the system's, which `SSL_CERT_FILE` and `SSL_CERT_DIR` replace.
 pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, TrustError> {
     // An embedding application may have chosen a provider.
+    #[expect(
+        deprecated,
+        reason = "the provider with post-quantum key exchange is a second cryptography library to build"
+    )]
     let _already = rustls::crypto::ring::default_provider().install_default();
     let provider = CryptoProvider::get_default().ok_or(TrustError::NoProvider)?;
 

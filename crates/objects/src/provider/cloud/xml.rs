@@ -19,7 +19,7 @@ pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     config.check_end_names = false;
     loop {
         match reader.read_event().ok()? {
-            Event::Start(tag) if tag.local_name().as_ref() == name.as_bytes() => {
+            Event::Start(tag) if tag.local_name().as_ref() == name => {
                 let span = reader.read_to_end(tag.name()).ok()?;
                 return xml.get(span.start as usize..span.end as usize);
             }
@@ -49,7 +49,7 @@ pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
         let start = reader.buffer_position() as usize;
         let tag = match reader.read_event().ok()? {
             Event::Start(tag) | Event::Empty(tag) if !is_listing => {
-                is_listing = matches!(tag.local_name().as_ref(), b"ListBucketResult" | b"EnumerationResults");
+                is_listing = matches!(tag.local_name().as_ref(), "ListBucketResult" | "EnumerationResults");
                 is_listing.then_some(tag)?
             }
             Event::Start(tag) => tag,
@@ -59,8 +59,8 @@ pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
 
         // S3 and GCS, then Azure.
         let key = match tag.local_name().as_ref() {
-            b"Contents" => "Key",
-            b"Blob" => "Name",
+            "Contents" => "Key",
+            "Blob" => "Name",
             _ => continue,
         };
 

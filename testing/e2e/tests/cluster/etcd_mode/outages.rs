@@ -154,9 +154,9 @@ async fn members_restart_while_the_store_is_over_its_quota() {
 async fn a_member_that_gave_up_its_vote_before_an_outage_is_not_ready() {
     let mut cluster = Cluster::start(3).await;
     cluster.configure(&json!({ "keep_vote_on_stop": false }));
-    for at in 0..3 {
-        cluster.members.servers[at].stop().await;
-        cluster.members.servers[at].start_again().await;
+    for server in &mut cluster.members.servers {
+        server.stop().await;
+        server.start_again().await;
     }
     let primary = cluster.primary().await;
     let (other, replica) = ((primary + 1) % 3, (primary + 2) % 3);
