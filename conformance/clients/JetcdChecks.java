@@ -68,7 +68,7 @@ public class JetcdChecks {
   static void watch() throws Exception {
     var seen = new LinkedBlockingQueue<String>();
     var option = WatchOption.builder().withRevision(put("watched", "1")).build();
-    try (var watcher = second.getWatchClient().watch(bytes("watched"), option, response ->
+    try (var _ = second.getWatchClient().watch(bytes("watched"), option, response ->
         response.getEvents().forEach(event -> seen.add(event.getEventType() + " " + event.getKeyValue().getValue())))) {
       equal(seen.poll(20, SECONDS), "PUT 1");
       await(first.getKVClient().delete(bytes("watched")));
