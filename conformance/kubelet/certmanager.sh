@@ -15,7 +15,12 @@ module() { go list -C "$here/certmanager" -m -f '{{.Dir}}' "github.com/cert-mana
 
 # The chart's webhooks, with the CA that cert-manager's injector would add.
 register_webhooks() {
-  on lan helm template cert-manager "$(module cert-manager)/deploy/charts/cert-manager" --kube-version "$kubernetes" \
+  # Helm refuses a chart whose dependencies are missing. The module lacks them, and the webhooks do not need them.
+  local chart="$work/cert-manager-chart"
+  cp -rT --no-preserve=mode "$(module cert-manager)/deploy/charts/cert-manager" "$chart" &&
+    sed -i '/^dependencies:/,/^$/d' "$chart/Chart.yaml" || return
+
+  on lan helm template cert-manager "$chart" --kube-version "$kubernetes" \
     --set "webhook.url.host=${store%:*}:6443" --show-only=templates/webhook-{mutating,validating}-webhook.yaml |
     sed "/^ *clientConfig:/a\\      caBundle: $(base64 --wrap=0 "$work/home/webhook/ca.crt")" | kube apply -f -
 }
