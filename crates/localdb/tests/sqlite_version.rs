@@ -1,7 +1,7 @@
 //! `coalesced_writes.rs` and `data_sync.rs` replace SQLite's file methods, and rely on behavior outside its API.
 
 /// The version with which the assumptions of both were last checked.
-const TESTED: &str = "3.53.2";
+const TESTED: &str = "3.55.0";
 
 #[test]
 fn sqlite_is_the_version_that_the_file_methods_were_tested_with() {

@@ -180,7 +180,7 @@ async fn the_limits_and_the_rule_for_pages_apply() {
     let mut fragmented = WebSocket::open(server.addr, "watch").await;
     fragmented.send_frame(BINARY, &vec![b' '; 2 << 20]).await;
     fragmented.send_frame(CONTINUATION, &vec![b' '; 2 << 20]).await;
-    assert_eq!(fragmented.receive().await["error"]["code"], 8);
+    assert_eq!(fragmented.closed().await, 1009);
 }
 
 #[tokio::test]

@@ -79,6 +79,8 @@ fn builder(config: &BucketConfig, endpoint: Option<&str>, wire: &Wire) -> Google
         .with_bucket_name(&config.bucket)
         // `check_endpoint` has enforced `allow_http`.
         .with_client_options(ClientOptions::new().with_allow_http(true))
+        // One DELETE per key: batches are a part of the JSON API, and netsy uses only the XML API.
+        .with_disable_bulk_delete(true)
         .with_http_connector(wire.clone());
     match endpoint {
         Some(endpoint) => builder.with_base_url(endpoint.trim_end_matches('/')),
