@@ -68,7 +68,7 @@ pub fn find_binary(variable: &str, places: &[&str], remedy: &str) -> PathBuf {
         return PathBuf::from(path);
     }
     let own = std::env::current_exe().expect("the path of this test binary");
-    let build = own.ancestors().nth(2).expect("a test binary is in target/PROFILE/deps");
+    let build = own.ancestors().nth(5).expect("a test binary is in target/PROFILE/build/PACKAGE/HASH/out");
     places
         .iter()
         .map(|place| build.join(place))

@@ -116,7 +116,7 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.subject_alt_names.push(uri(&CaIdentity { cluster_id: cluster_id.clone() }.to_string())?);
 
-    let key = KeyPair::generate().context("generating a key")?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
     let certificate = params.self_signed(&key).context("signing")?;
     let [crt, key_path] = write_pair(&args.place.dir, "ca", &certificate.pem(), &key.serialize_pem())?;
 
@@ -247,7 +247,7 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().context("generating a key")?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
         let certificate = params.signed_by(&key, &self.issuer).context("signing")?;
         Ok((certificate.pem(), key.serialize_pem()))
     }

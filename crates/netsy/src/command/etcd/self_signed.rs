@@ -28,7 +28,7 @@ pub fn create_if_missing(files: &KeyPairFiles, mut hosts: Vec<String>, years: i6
     // Backdated for clients whose clocks are behind.
     params.not_before = now - Duration::HOUR;
     params.not_after = now + Duration::days(365 * years);
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     // The certificate is removed first and written last, so that a crash cannot leave a mismatched pair.
     if files.cert.exists() {
         std::fs::remove_file(&files.cert)?;

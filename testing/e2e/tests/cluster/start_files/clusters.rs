@@ -187,7 +187,7 @@ fn etcd_settings(table: &mut Table, ca: &Ca, last: &Server, peer_url: &str, init
 }
 
 fn auth_token(table: &mut Table) -> String {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let public = table.file("jwt.pub", key.public_key_pem());
     let private = table.file("jwt.key", key.serialize_pem());
     format!("jwt,pub-key={public},priv-key={private},sign-method=ES256")
