@@ -1,8 +1,8 @@
 //! Lease queries for clients, and the Primary's lease timers.
 
+use crate::key_list::KeyList;
 use crate::lease_timers::LeaseTimers;
 use crate::store::Store;
-use bytes::Bytes;
 use netsy_api::ids::LeaseId;
 use netsy_api::log::Mutation;
 use std::collections::BTreeSet;
@@ -97,7 +97,7 @@ impl Store {
     }
 
     /// The keys attached to a lease at the visible revision, in order.
-    pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
+    pub fn lease_keys(&self, id: LeaseId) -> KeyList {
         let in_flight = self.pending.iter().flat_map(|p| p.entry.mutations.iter()).filter_map(|m| match m {
             Mutation::Put { key, .. } | Mutation::Delete { key } => Some(&**key),
             _ => None,
@@ -106,20 +106,19 @@ impl Store {
 
         // Any other key is attached at the visible revision if it is at the head.
         let at_head = self.lessor.get(id).into_iter().flat_map(|lease| lease.keys.iter().map(|key| &**key));
-        let mut keys: Vec<&[u8]> = at_head.filter(|key| !in_flight.contains(key)).collect();
+        let settled = at_head.filter(|key| !in_flight.contains(key));
         let is_attached = |key: &&[u8]| {
             let version = self.index.get(key).and_then(|versions| versions.at(self.visible.revision));
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
-        let settled = keys.len();
-        keys.extend(in_flight.into_iter().filter(is_attached));
-        if keys.len() > settled {
-            keys.sort();
+        let mut keys: Vec<&[u8]> = in_flight.iter().copied().filter(is_attached).collect();
+        if keys.is_empty() {
+            return settled.collect();
         }
 
-        // One allocation serves all keys.
-        let mut all = Bytes::from(keys.concat());
-        keys.iter().map(|key| all.split_to(key.len())).collect()
+        keys.extend(settled);
+        keys.sort();
+        keys.into_iter().collect()
     }
 
     /// The number of leases at the head.

@@ -25,6 +25,7 @@ mod evaluate;
 mod hash_kv;
 mod intervals;
 mod key_index;
+mod key_list;
 mod key_range;
 mod last_writer;
 mod lease_timers;
@@ -54,6 +55,7 @@ pub use check::{all_serializable, check_delete, check_put, check_range, check_tx
 pub use compaction::CompactStep;
 pub use error::{ApplyError, Error, ErrorKind, ValueError};
 pub use hash_kv::HashKv;
+pub use key_list::KeyList;
 pub use key_range::KeyRange;
 pub use lease_timers::LeaseTimers;
 pub use lease_view::{LeaseInfo, Renewal};

@@ -10,6 +10,10 @@ use netsy_api::log::{AlarmKind, Entry, Mutation};
 use netsy_mvcc::*;
 use std::sync::Arc;
 
+fn key_list(keys: &[&str]) -> KeyList {
+    keys.iter().map(|key| key.as_bytes()).collect()
+}
+
 fn grant(id: i64, ttl_seconds: i64, now_ms: u64) -> WriteRequest {
     WriteRequest::LeaseGrant { id: LeaseId(id), ttl_seconds, candidates: vec![], now_ms }
 }
@@ -36,9 +40,9 @@ fn nothing_uncommitted_is_visible() {
     assert_eq!(h.store.lease(LeaseId(2), 0), None);
     assert!(h.store.alarms().is_empty() && h.store.head_alarms().len() == 1);
     assert_eq!(h.store.compact_revision(), Revision(-1));
-    assert_eq!(h.store.lease_keys(LeaseId(1)).len(), 0);
+    assert_eq!(h.store.lease_keys(LeaseId(1)).iter().count(), 0);
     h.store.set_visible(LogIndex(visible.0 + 1));
-    assert_eq!(h.store.lease_keys(LeaseId(1)), ["a"], "revoked, but that is not shown yet");
+    assert_eq!(h.store.lease_keys(LeaseId(1)), key_list(&["a"]), "revoked, but that is not shown yet");
     h.settle();
     assert!(h.store.lease_keys(LeaseId(1)).is_empty());
     assert_eq!(h.store.leases(), [LeaseId(2)]);
@@ -67,7 +71,7 @@ fn a_rollback_undoes_everything_except_visible_entries() {
     assert_eq!(h.store.head_revision(), Revision(2));
     assert_eq!(h.store.head_alarms(), [(9, AlarmKind::NoSpace)]);
     assert_eq!(h.store.lease(LeaseId(1), 0), Some(LeaseInfo { remaining_seconds: 60, granted_seconds: 60 }));
-    assert_eq!(h.store.lease_keys(LeaseId(1)), ["a"]);
+    assert_eq!(h.store.lease_keys(LeaseId(1)), key_list(&["a"]));
     assert_eq!(h.store.lease_expired(60_000, 9), [LeaseId(1)], "its deadline is back, too");
     assert_eq!(h.compact(1).map(|done| done.revision), Ok(Revision(2)));
     // A new value at a reused position must not count as stored.
@@ -356,14 +360,14 @@ fn leases_follow_their_keys() {
     h.write(on("a", 2)).unwrap();
     h.write(on("b", 2)).unwrap();
     assert!(h.store.lease_keys(LeaseId(1)).is_empty());
-    assert_eq!(h.store.lease_keys(LeaseId(2)), ["a", "b"]);
+    assert_eq!(h.store.lease_keys(LeaseId(2)), key_list(&["a", "b"]));
     let kept = PutRequest { ignore_lease: true, ..put("a", "w") };
     let done = h.write(WriteRequest::Put(kept)).unwrap();
     assert_eq!(done.events[0].kv.lease, LeaseId(2));
     let kept = PutRequest { ignore_value: true, ..put("a", "") };
     let done = h.write(WriteRequest::Put(kept)).unwrap();
     assert_eq!(done.events[0].kv.value, ValueRef::Here("w".into()));
-    assert_eq!(h.store.lease_keys(LeaseId(2)), ["b"], "a put without a lease detaches");
+    assert_eq!(h.store.lease_keys(LeaseId(2)), key_list(&["b"]), "a put without a lease detaches");
     h.delete("b", "");
     assert!(h.store.lease_keys(LeaseId(2)).is_empty() && h.store.leases().len() == 2);
 }
@@ -550,7 +554,7 @@ fn a_lease_with_too_many_keys_for_one_entry_expires_in_several() {
     let expire = || WriteRequest::LeaseExpire { id: LeaseId(1), now_ms: 5_000 };
     let some = h.write(expire()).unwrap();
     assert_eq!((some.outcome, some.events.len()), (Outcome::LeaseExpire { revoked: false }, 17));
-    assert_eq!((h.store.leases(), h.store.lease_keys(LeaseId(1)).len()), (vec![LeaseId(1)], 3));
+    assert_eq!((h.store.leases(), h.store.lease_keys(LeaseId(1)).iter().count()), (vec![LeaseId(1)], 3));
     let rest = h.write(expire()).unwrap();
     assert_eq!((rest.outcome, rest.events.len()), (Outcome::LeaseExpire { revoked: true }, 3));
     assert_eq!((h.store.leases(), h.range(&range("\0", "\0")).unwrap().count), (vec![], 0));

@@ -55,7 +55,7 @@ fn following() -> Harness {
 fn summary(store: &Store) -> [i64; 5] {
     let kv = store.get(b"key", store.visible_revision()).unwrap().unwrap();
     let ttl = store.lease(LEASE, NOW_MS).unwrap().granted_seconds;
-    [kv.create_revision.0, kv.mod_revision.0, kv.version, ttl, store.lease_keys(LEASE).len() as i64]
+    [kv.create_revision.0, kv.mod_revision.0, kv.version, ttl, store.lease_keys(LEASE).iter().count() as i64]
 }
 
 #[test]

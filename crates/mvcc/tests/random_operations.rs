@@ -363,7 +363,7 @@ impl World {
                 assert_eq!(store.lease(LeaseId(*id), 0).unwrap().granted_seconds, *ttl);
                 let keys: Vec<_> =
                     visible.keys().values().filter(|kv| kv.lease == *id).map(|kv| kv.key.clone()).collect();
-                assert_eq!(store.lease_keys(LeaseId(*id)), keys);
+                assert_eq!(store.lease_keys(LeaseId(*id)).iter().collect::<Vec<_>>(), keys);
             }
         }
     }

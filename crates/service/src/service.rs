@@ -13,6 +13,7 @@ use crate::migration::{self, Migrator};
 use crate::status::Status;
 use crate::traffic::Traffic;
 use crate::write_history::{self, WriteHistory};
+use bytes::Bytes;
 use netsy_net::tls::{EtcdTls, Expiry};
 use netsy_node::admission::Gate;
 use netsy_node::{Node, Reservation, trace};
@@ -214,6 +215,11 @@ impl Service {
         encode::check_length(message.encoded_len())?;
         let bytes = framed(&message);
         drop(message);
+        self.budgeted_frame(cx, bytes).await
+    }
+
+    /// Like [`budgeted`](Self::budgeted), for a response that is already encoded.
+    pub(crate) async fn budgeted_frame(&self, cx: &RequestContext, bytes: Bytes) -> Result<Body, Status> {
         let length = bytes.len();
         let mut reservation = Reservation::default();
         let adopted = self.node.response_budget().adopt(&mut reservation, length);

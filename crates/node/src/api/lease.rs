@@ -4,8 +4,8 @@ use crate::api::Node;
 use crate::error::NodeError;
 use crate::lease::LeaseInfo;
 use crate::write::proposal::Written;
-use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Revision, Session, Term};
+use netsy_mvcc::KeyList;
 use netsy_mvcc::auth::{AuthError, Caller};
 
 impl Node {
@@ -25,14 +25,15 @@ impl Node {
     }
 
     /// The keys that are attached to a lease in the applied state.
-    pub fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
+    pub fn lease_keys(&self, id: LeaseId) -> KeyList {
         self.0.state.store.read().lease_keys(id)
     }
 
     /// The keys that are attached to any lease.
-    pub fn leased_keys(&self) -> Vec<Bytes> {
+    pub fn leased_keys(&self) -> KeyList {
         let leases = self.0.state.store.read().leases();
-        leases.into_iter().flat_map(|id| self.lease_keys(id)).collect()
+        let lists: Vec<KeyList> = leases.into_iter().map(|id| self.lease_keys(id)).collect();
+        lists.iter().flat_map(KeyList::iter).collect()
     }
 
     /// All leases, ordered by expiry, earliest first.

@@ -22,10 +22,9 @@ use crate::read::budget::Reservation;
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Written};
-use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Session, Term};
 use netsy_mvcc::auth::Caller;
-use netsy_mvcc::{Outcome, Renewal, WriteRequest};
+use netsy_mvcc::{KeyList, Outcome, Renewal, WriteRequest};
 use netsy_runtime::simulation::{self, Point, is_mutant};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,7 +52,7 @@ pub struct LeaseInfo {
     /// The granted TTL in seconds.
     pub granted_ttl: i64,
     /// The attached keys, if requested.
-    pub keys: Vec<Bytes>,
+    pub keys: KeyList,
 }
 
 pub(crate) struct Leases {
@@ -111,7 +110,7 @@ impl Leases {
             store.lease(id, boot_millis()).map(|info| LeaseInfo {
                 ttl: info.remaining_seconds,
                 granted_ttl: info.granted_seconds,
-                keys: if keys { store.lease_keys(id) } else { vec![] },
+                keys: if keys { store.lease_keys(id) } else { KeyList::default() },
             })
         };
         // Only the Primary tracks lease deadlines, and it drops them when its term ends.

@@ -3,19 +3,26 @@
 pub(crate) mod keep_alive;
 
 use crate::Service;
-use crate::body::Body;
+use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{refused, status, timed_out, wrong_outcome};
+use crate::kv::encode::{check_length, field_len};
 use crate::kv::{timing, write, written};
 use crate::metrics::RequestType;
 use crate::status::Status;
+use bytes::Bytes;
 use netsy_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use netsy_api::ids::LeaseId;
-use netsy_mvcc::{Outcome, WriteRequest};
+use netsy_mvcc::{KeyList, Outcome, WriteRequest};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+
+/// Field number of `LeaseTimeToLiveResponse.keys`.
+const TIME_TO_LIVE_KEYS: u32 = 5;
 
 /// LeaseGrant.
 pub(crate) async fn grant(service: &Service, cx: &RequestContext, request: LeaseGrantRequest) -> Result<Body, Status> {
@@ -55,22 +62,32 @@ pub(crate) async fn time_to_live(
     // Keys may have been attached since the request was authorized.
     let auth = service.node.auth();
     if auth.require_root(&cx.caller).is_err() {
-        let mut keys = found.iter().flat_map(|info| &info.keys);
+        let mut keys = found.iter().flat_map(|info| info.keys.iter());
         keys.try_for_each(|key| auth.require_read(&cx.caller, key, &[])).map_err(refused)?;
     }
 
     let header = Some(service.header());
-    let response = match found {
-        Some(info) => LeaseTimeToLiveResponse {
-            header,
-            id: request.id,
-            ttl: info.ttl,
-            granted_ttl: info.granted_ttl,
-            keys: info.keys,
-        },
-        None => LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() },
+    let (ttl, granted_ttl, keys) = match found {
+        Some(info) => (info.ttl, info.granted_ttl, info.keys),
+        None => (-1, 0, KeyList::default()),
     };
-    service.budgeted(cx, response).await
+    let head = LeaseTimeToLiveResponse { header, id: request.id, ttl, granted_ttl, keys: vec![] };
+    service.budgeted_frame(cx, framed_with_keys(&head, &keys)?).await
+}
+
+fn framed_with_keys(head: &LeaseTimeToLiveResponse, keys: &KeyList) -> Result<Bytes, Status> {
+    let length = head.encoded_len() + keys.iter().map(|key| field_len(key.len())).sum::<usize>();
+    check_length(length)?;
+
+    let mut out = Vec::with_capacity(PREFIX_BYTES + length);
+    put_prefix(&mut out, length);
+    head.encode_raw(&mut out);
+    for key in keys.iter() {
+        encode_key(TIME_TO_LIVE_KEYS, WireType::LengthDelimited, &mut out);
+        encode_varint(key.len() as u64, &mut out);
+        out.extend_from_slice(key);
+    }
+    Ok(out.into())
 }
 
 /// LeaseLeases.
