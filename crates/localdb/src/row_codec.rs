@@ -317,7 +317,7 @@ pub(crate) fn insert_entry(
     Ok(footprint)
 }
 
-fn number(value: ValueRef<'_>, column: usize) -> Result<i64, Damage> {
+pub(crate) fn number(value: ValueRef<'_>, column: usize) -> Result<i64, Damage> {
     match value {
         ValueRef::Integer(n) => Ok(n),
         other => Err(Damage::NotInteger { column, found: other.data_type() }),

@@ -1,19 +1,15 @@
 //! The path that every read of rows takes: checksums, the inventory, and the damage report.
 
 use crate::Error;
-use crate::checksum::{self, RowId};
 use crate::damage::Damage;
 use crate::readers::Readers;
 use crate::row_codec::Columns;
-use crate::row_visitor::visit_rows;
-use crate::state::{State, words};
+use crate::row_visitor::{visit_rows, visit_values};
+use crate::state::State;
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, Position, Term};
+use netsy_api::ids::Position;
 use rusqlite::Connection;
 use std::ops::RangeInclusive;
-
-const SELECT_VALUES: &str =
-    "SELECT position, idx, term, value_checksum, value FROM rows WHERE position BETWEEN ?1 AND ?2 ORDER BY position";
 
 impl Readers {
     /// The first damage that any read or write has found. It is never cleared, and the database does not open again.
@@ -99,44 +95,41 @@ impl Readers {
         mut each: impl FnMut(Option<Bytes>) -> bool,
     ) -> Result<(), Error> {
         let (Some(&first), Some(&last)) = (run.first(), run.last()) else { return Ok(()) };
-        let failed = |e| self.failed("reading values from", e);
-        let mut select = conn.prepare_cached(SELECT_VALUES).map_err(failed)?;
-        let mut rows = select.query([first.0 as i64, last.min(end).0 as i64]).map_err(failed)?;
-
         let mut found = Vec::new();
-        // A row after a gap waits for its position.
-        let mut ahead = None;
-        let mut covered = first;
-        for &position in run {
-            if ahead.is_none()
-                && let Some(row) = rows.next().map_err(failed)?
-            {
-                ahead = Some(self.verified_value(row)?);
+        let mut unread = run.iter().copied();
+        let mut stopped_at = None;
+        // Passes the next positions: nothing for those before `row`, and then its value.
+        let mut pass_through = |row: Position, mut value: Option<Bytes>| {
+            for position in unread.by_ref() {
+                if !each(value.take_if(|_| position == row)) {
+                    stopped_at = Some(position);
+                    return false;
+                }
+                if position == row {
+                    break;
+                }
             }
+            true
+        };
 
-            covered = position;
-            let (id, value) = ahead.take_if(|(id, _)| id.position <= position).unzip();
-            found.extend(id);
-            if !each(value.flatten()) {
-                break;
-            }
+        let mut continues = true;
+        let visited = visit_values(conn, first.0 as i64..=last.min(end).0 as i64, |id, value| {
+            found.push(id);
+            continues = pass_through(id.position, value.map(Bytes::copy_from_slice));
+            continues
+        });
+        let damaged = |damage: Damage| self.damaged(damage);
+        visited.map_err(|e| self.failed("reading values from", e))?.map_err(damaged)?;
+        if continues {
+            pass_through(last, None);
         }
 
         if first > end {
             return Ok(());
         }
-        self.shared().inventory.read().check(first, covered.min(end), &found).map_err(|detail| self.damaged(detail))
-    }
-
-    /// Decodes a row of [`SELECT_VALUES`].
-    fn verified_value(&self, row: &rusqlite::Row<'_>) -> Result<(RowId, Option<Bytes>), Error> {
-        let failed = |e| self.failed("reading values from", e);
-        let [position, index, term, stored] = words(row).map_err(failed)?;
-        let id = RowId { position: Position(position), index: LogIndex(index), term: Term(term) };
-        let value = row.get_ref(4).map_err(failed)?.as_blob().ok();
-        if checksum::of_value(id, value) != stored {
-            return Err(self.damaged(Damage::ValueChecksum(id.position)));
-        }
-        Ok((id, value.map(Bytes::copy_from_slice)))
+        let covered = stopped_at.unwrap_or(last).min(end);
+        // A stop in a gap leaves the row after it unread.
+        found.pop_if(|id| id.position > covered);
+        self.shared().inventory.read().check(first, covered, &found).map_err(damaged)
     }
 }

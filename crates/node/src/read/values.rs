@@ -81,12 +81,20 @@ impl Reader {
         epoch: &ReadEpoch,
         reservation: &mut Reservation,
     ) -> Result<Vec<Bytes>, ReadFailure> {
-        let mut rows = at.clone();
-        rows.sort_unstable();
-        rows.dedup();
-        let rows: Arc<[Position]> = rows.into();
-        let values = self.read_rows(&rows, short_max, epoch, reservation).await?;
-        Ok(at.iter().map(|position| values[rows.partition_point(|row| row < position)].clone()).collect())
+        let mut slots: Vec<(Position, usize)> = at.into_iter().zip(0..).collect();
+        slots.sort_unstable();
+        let slots_by_row = || slots.chunk_by(|(row, _), (next, _)| row == next);
+        let rows: Arc<[Position]> = slots_by_row().map(|of_row| of_row[0].0).collect();
+        let read = self.read_rows(&rows, short_max, epoch, reservation).await?;
+
+        let mut values = vec![Bytes::new(); slots.len()];
+        for (of_row, value) in slots_by_row().zip(read) {
+            // A row's last slot takes the value itself, because the first clone of a `Bytes` allocates.
+            for (&(_, slot), value) in of_row.iter().zip(std::iter::repeat_n(value, of_row.len())) {
+                values[slot] = value;
+            }
+        }
+        Ok(values)
     }
 
     async fn read_rows(
