@@ -194,7 +194,8 @@ impl Target {
 
         progress.begin("writing the snapshot");
         let writer = self.writer()?;
-        let mut rewriter = Rewriter::new(&state, revision);
+        let keys = state.keys.len();
+        let mut rewriter = Rewriter::new(&mut state, revision);
         let (end, bytes) = self.write_snapshot(source, &writer, &mut rewriter, progress).await?;
         hold::point("restore.snapshot-written").await;
         self.write_seal(&writer, &end).await?;
@@ -208,9 +209,8 @@ impl Target {
         }
         self.swap(ClusterObject::Manifest(Box::new(manifest))).await?;
 
-        let keys = state.keys.len();
-        let leases = state.leases.len();
         let detached_keys = rewriter.detached_keys;
+        let leases = state.leases.len();
         Ok(Restored { source: state.at, revision, keys, leases, detached_keys, auth_from, bytes })
     }
 

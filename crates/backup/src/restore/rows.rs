@@ -12,6 +12,7 @@ use netsy_api::record::Migration;
 use netsy_mvcc::ApplyError;
 use netsy_mvcc::auth::auth_records;
 use prost::{DecodeError, Message};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Why a source's rows cannot begin a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -29,10 +30,14 @@ pub(super) enum Unrestorable {
 }
 
 pub(super) struct Rewriter<'a> {
+    /// Without its keys.
     pub(super) state: &'a State,
+    /// The source's current values in order: their positions, and their keys' hashes, which reveal a source that has changed.
+    current: Vec<(Position, u64)>,
     /// The new cluster's. If it is above the source's, only current values are kept.
     pub(super) revision: Revision,
     pub(super) detached_keys: usize,
+    /// How many of `current` have been read.
     current_values: usize,
     /// In the source, whose scan may start again.
     last_read: Position,
@@ -43,9 +48,14 @@ pub(super) struct Rewriter<'a> {
 }
 
 impl<'a> Rewriter<'a> {
-    pub(super) fn new(state: &'a State, revision: Revision) -> Self {
+    /// Frees the state's keys, whose memory the rewriting can then use.
+    pub(super) fn new(state: &'a mut State, revision: Revision) -> Self {
+        let keys = std::mem::take(&mut state.keys);
+        let mut current: Vec<_> = keys.into_iter().map(|(key, version)| (version.position, xxh3_64(&key))).collect();
+        current.sort_unstable();
+
         let (last_read, last) = Default::default();
-        Self { state, revision, detached_keys: 0, current_values: 0, last_read, last, replica: Replica::new() }
+        Self { state, current, revision, detached_keys: 0, current_values: 0, last_read, last, replica: Replica::new() }
     }
 
     fn keeps_history(&self) -> bool {
@@ -58,7 +68,7 @@ impl<'a> Rewriter<'a> {
 
     pub(super) fn rows_max(&self) -> u64 {
         let state = self.state;
-        let key_rows = if self.keeps_history() { state.key_changes } else { state.keys.len() as u64 };
+        let key_rows = if self.keeps_history() { state.key_changes } else { self.current.len() as u64 };
         key_rows + (2 * state.leases.len() + state.records.len() + 1) as u64
     }
 
@@ -95,7 +105,7 @@ impl<'a> Rewriter<'a> {
             self.last_read = row.position;
             match &mut row.mutation {
                 Mutation::Put { key, lease, .. }
-                    if self.state.keys.get(&key[..]).is_some_and(|current| current.position == row.position) =>
+                    if self.current.get(self.current_values) == Some(&(row.position, xxh3_64(key))) =>
                 {
                     self.current_values += 1;
                     if lease.0 != 0 && !self.state.leases.contains_key(lease) {
@@ -112,7 +122,7 @@ impl<'a> Rewriter<'a> {
     }
 
     pub(super) fn last_rows(&mut self) -> Result<Vec<Row>, Unrestorable> {
-        if self.current_values != self.state.keys.len() {
+        if self.current_values != self.current.len() {
             return Err(Unrestorable::Changed);
         }
         match self.compact_revision() {
