@@ -17,11 +17,28 @@ import (
 
 var idleLength = flag.Duration("idle-length", time.Minute, "with -breadth, the `time` for which the idle row measures")
 
-// loadAndRest also waits for the snapshot that the load makes due.
+// After a snapshot, netsy waits this many times as long as that took before it writes the next one.
+const snapshotRestFactor = 9
+
+// loadAndRest also waits for the snapshots that the load makes due.
 func loadAndRest(s *stage) error {
-	err := s.store(s.sized(storedKeys), breadthValueBytes)
+	if err := s.store(s.sized(storedKeys), breadthValueBytes); err != nil {
+		return err
+	}
 	settle([]*cluster{s.cluster})
-	return err
+	if s.server != "netsy" {
+		return nil
+	}
+
+	rest := time.Second
+	for _, n := range s.Nodes {
+		// A node that has written no snapshot does not report it.
+		seconds, _ := n.metric("netsy_snapshot_creation_duration_seconds_sum")
+		rest += time.Duration(snapshotRestFactor * seconds * float64(time.Second))
+	}
+	time.Sleep(rest)
+	settle([]*cluster{s.cluster})
+	return nil
 }
 
 // The harness keeps a node's cluster file beside its Data, and passes a directory inside Data to the server.
