@@ -4,6 +4,7 @@
 //! receipts never wait for readers. A few small entries are applied by the caller, which is faster than waking the thread.
 
 use crate::apply::load::load_snapshot;
+use crate::apply::store::SharedStore;
 use crate::apply::{AppliedState, rules};
 use crate::error::StartError;
 use crate::host::observation::Observation;
@@ -315,7 +316,9 @@ impl Applier {
                 if index > stored.index {
                     self.unchecked.lock().get_or_insert((index, end));
                 }
-                store.compact_revision()
+                let compacted = store.compact_revision();
+                SharedStore::end_step(store);
+                compacted
             };
 
             let metrics = &self.local.metrics.etcd;

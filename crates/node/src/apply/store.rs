@@ -90,6 +90,12 @@ impl DerefMut for LockedStore {
 }
 
 impl SharedStore {
+    /// Ends one step of a long write, and hands the lock to whoever waits. After a plain drop, the next step could take the
+    /// lock first, every time.
+    pub(crate) fn end_step(store: RwLockWriteGuard<'_, LockedStore>) {
+        RwLockWriteGuard::unlock_fair(store);
+    }
+
     pub(crate) fn new(store: Store) -> Self {
         let records = Arc::new(AppliedRecords::default());
         records.publish(store.records());

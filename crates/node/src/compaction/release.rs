@@ -5,7 +5,7 @@
 
 use super::deletion::RowDeleter;
 use super::rules;
-use crate::apply::store::Generation;
+use crate::apply::store::{Generation, SharedStore};
 use crate::error::{NodeError, Unavailable};
 use crate::host::{blocking, failpoint};
 use netsy_api::ids::{LogIndex, Position, Revision};
@@ -143,7 +143,9 @@ impl RowDeleter {
                 let before = store.compacted_versions();
                 let step = store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by);
                 locked += step_began.elapsed();
-                (step, store.compacted_versions() - before)
+                let step_versions = store.compacted_versions() - before;
+                SharedStore::end_step(store);
+                (step, step_versions)
             };
             failpoint::hit("compaction.index-step");
 

@@ -5,7 +5,7 @@
 
 use crate::apply::fetched::Lookup;
 use crate::apply::history::has_stored_values;
-use crate::apply::store::LockedStore;
+use crate::apply::store::{LockedStore, SharedStore};
 use crate::error::{NodeError, Unavailable};
 use crate::host::clock::{boot_millis, unix_millis};
 use crate::host::cpu::CpuTimes;
@@ -101,7 +101,7 @@ impl Evaluator {
                     break;
                 }
             }
-            drop(store);
+            SharedStore::end_step(store);
             self.metrics.etcd.applied(began.elapsed());
         }
 
