@@ -125,6 +125,10 @@ fn every_mutation_survives_a_restart() {
     assert_eq!(readers.value(Position(99)).expect("value"), None);
     let several = readers.values(&[Position(8), Position(99), Position(2)], usize::MAX).expect("values");
     assert_eq!(several, [Some(Bytes::from_static(b"3")), None, Some(Bytes::from_static(b"1"))]);
+    let past_the_end: Vec<_> = (2..12).map(Position).collect();
+    let one_by_one: Vec<_> = past_the_end.iter().map(|at| readers.value(*at).expect("value")).collect();
+    assert_eq!(readers.values(&past_the_end, usize::MAX).expect("values"), one_by_one);
+    assert_eq!(readers.values(&past_the_end, 1).expect("values"), one_by_one[..1]);
     for (revision, position) in [(0, 1), (1, 1), (2, 2), (3, 4), (4, 8)] {
         let found = readers.position_of_revision(Revision(revision)).expect("search");
         assert_eq!(found, Some(Position(position)), "revision {revision}");

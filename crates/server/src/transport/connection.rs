@@ -55,7 +55,7 @@ pub(crate) struct ConnectionLimits {
     /// Streams that may be reset before they are accepted. More count as a rapid-reset attack and close the connection.
     ///
     /// Legitimate clients cancel many calls while this process is stalled or at `calls_max`, and `h2` reads all
-    /// received frames before any call is accepted. This also limits the streams that `h2` remembers, for a second,
+    /// received frames before any call is accepted. This also limits the streams that `h2` remembers, for seconds,
     /// after responding before the request ended.
     pub(crate) resets_max: usize,
     /// Size of a request's headers, as HTTP/2 counts it. `authority::BLOCK_FRAMES_MAX` must grow with it.
@@ -123,7 +123,7 @@ where
         .max_send_buffer_size(limits.stream_send_bytes_max)
         .max_pending_accept_reset_streams(limits.resets_max)
         // A call gets its response as soon as its message has arrived, so a separate END_STREAM frame can come later.
-        // `h2` ignores that frame only while it remembers the stream, for a second. After 1,024 frames for forgotten
+        // `h2` ignores that frame only while it remembers the stream, for seconds. After 1,024 frames for forgotten
         // streams over the connection's whole lifetime, it closes the connection.
         .max_concurrent_reset_streams(limits.resets_max)
         .max_header_list_size(limits.header_bytes_max);
