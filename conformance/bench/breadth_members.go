@@ -17,9 +17,6 @@ import (
 
 var idleLength = flag.Duration("idle-length", time.Minute, "with -breadth, the `time` for which the idle row measures")
 
-// After a snapshot, netsy waits this many times as long as that took before it writes the next one.
-const snapshotRestFactor = 9
-
 // loadAndRest also waits for the snapshots that the load makes due.
 func loadAndRest(s *stage) error {
 	if err := s.store(s.sized(storedKeys), breadthValueBytes); err != nil {
