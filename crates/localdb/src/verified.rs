@@ -101,7 +101,8 @@ impl Readers {
         // Passes the next positions: nothing for those before `row`, and then its value.
         let mut pass_through = |row: Position, mut value: Option<Bytes>| {
             for position in unread.by_ref() {
-                if !each(value.take_if(|_| position == row)) {
+                let passed = if position == row { value.take() } else { None };
+                if !each(passed) {
                     stopped_at = Some(position);
                     return false;
                 }
