@@ -11,6 +11,7 @@
 #![allow(unsafe_code, reason = "replaces SQLite's file methods")]
 
 use crate::connection;
+use crate::file_layer::{self, call_original};
 use rusqlite::{Connection, ffi};
 use std::ffi::{c_int, c_void};
 use std::sync::Arc;
@@ -22,12 +23,7 @@ const BUFFER_BYTES_MAX: usize = 124 << 10;
 /// 100) to extensions.
 const FCNTL_DISCARD: c_int = 0x6e74_7379;
 
-/// A file's replacement methods and its write buffer. The file's `pMethods` points to the first field.
-#[repr(C)]
 struct WriteBuffer {
-    methods: ffi::sqlite3_io_methods,
-    /// The original methods.
-    original: *const ffi::sqlite3_io_methods,
     /// The file offset of `bytes`.
     at: i64,
     /// Buffered data that has not been written yet.
@@ -52,20 +48,12 @@ pub(crate) fn coalesce_wal_writes(conn: &Connection, written: &Arc<AtomicU64>) -
 }
 
 fn install_buffer(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> rusqlite::Result<()> {
-    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-    control(conn, which, Some(&mut file))?;
+    let file = connection::file(conn, which)?;
+    let buffer = WriteBuffer { at: 0, bytes: Vec::with_capacity(BUFFER_BYTES_MAX), written };
 
-    // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call. The
-    // original methods stay valid while the file is open, and so do ours, which `close` frees.
+    // SAFETY: the file belongs to `conn`, which nothing else uses during the call.
     unsafe {
-        if file.is_null() || (*file).pMethods.is_null() {
-            return Ok(()); // The file is not open.
-        }
-
-        let original = (*file).pMethods;
-        let methods = ffi::sqlite3_io_methods {
-            // Version 3 adds memory-mapped reads, which would bypass the buffer.
-            iVersion: (*original).iVersion.min(2),
+        file_layer::install(file, buffer, |original| ffi::sqlite3_io_methods {
             xClose: Some(close),
             xRead: Some(read),
             xWrite: Some(write),
@@ -73,18 +61,19 @@ fn install_buffer(conn: &Connection, which: c_int, written: Arc<AtomicU64>) -> r
             xSync: Some(sync),
             xFileSize: Some(file_size),
             xFileControl: Some(file_control),
-            ..*original
-        };
-
-        let buffer = WriteBuffer { methods, original, at: 0, bytes: Vec::with_capacity(BUFFER_BYTES_MAX), written };
-        (*file).pMethods = Box::into_raw(Box::new(buffer)).cast();
+            ..original
+        });
     }
     Ok(())
 }
 
 /// Writes the database file's buffer. After an error the data stays buffered, so the call can be retried.
 pub(crate) fn flush(conn: &Connection) -> rusqlite::Result<()> {
-    control(conn, ffi::SQLITE_FCNTL_SYNC, None::<&mut c_void>)
+    match connection::file_control(conn, ffi::SQLITE_FCNTL_SYNC, None::<&mut c_void>) {
+        // `SQLITE_NOTFOUND` comes from the underlying VFS, which does not know the opcode and buffers nothing.
+        ffi::SQLITE_OK | ffi::SQLITE_NOTFOUND => Ok(()),
+        code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
+    }
 }
 
 /// Discards the WAL's buffer after a rollback, when it holds only frames of the aborted transaction.
@@ -93,8 +82,7 @@ pub(crate) fn flush(conn: &Connection) -> rusqlite::Result<()> {
 /// would treat the transaction as committed. That flush would also need free space, and so block a WAL reset, which
 /// needs none.
 pub(crate) fn discard_wal_buffer(conn: &Connection) -> rusqlite::Result<()> {
-    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-    control(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, Some(&mut file))?;
+    let file = connection::file(conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER)?;
     // SAFETY: SQLite has stored a pointer to a file of this connection, which nothing else uses during the call and
     // which has methods while it is open. A VFS ignores an unknown opcode, and none uses the argument.
     unsafe {
@@ -106,29 +94,11 @@ pub(crate) fn discard_wal_buffer(conn: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-fn control<T>(conn: &Connection, operation: c_int, arg: Option<&mut T>) -> rusqlite::Result<()> {
-    match connection::file_control(conn, operation, arg) {
-        // `SQLITE_NOTFOUND` comes from the underlying VFS, which does not know the opcode and buffers nothing.
-        ffi::SQLITE_OK | ffi::SQLITE_NOTFOUND => Ok(()),
-        code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
-    }
-}
-
-/// Calls one of the file's original methods.
-macro_rules! call_original {
-    ($file:expr, $method:ident $(, $arg:expr)*) => {
-        match (*(*buffer($file)).original).$method {
-            Some(method) => method($file $(, $arg)*),
-            None => ffi::SQLITE_IOERR,
-        }
-    };
-}
-
 /// # Safety
 /// `file` must be open, with methods installed by [`coalesce_writes`] or [`coalesce_wal_writes`].
 unsafe fn buffer(file: *mut ffi::sqlite3_file) -> *mut WriteBuffer {
-    // SAFETY: the methods are the first field of `WriteBuffer`.
-    unsafe { (*file).pMethods.cast_mut().cast() }
+    // SAFETY: guaranteed by the caller.
+    unsafe { &raw mut (*file_layer::layer::<WriteBuffer>(file)).state }
 }
 
 /// # Safety
@@ -227,16 +197,10 @@ unsafe extern "C" fn file_control(file: *mut ffi::sqlite3_file, operation: c_int
 }
 
 unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: SQLite closes a file once and then no longer uses its methods. The underlying VFS gets the file with its
-    // original methods.
+    // SAFETY: as in `write`.
     unsafe {
         let written = flush_buffer(file);
-        let buffer = Box::from_raw(buffer(file));
-        (*file).pMethods = buffer.original;
-        let closed = match (*buffer.original).xClose {
-            Some(close) => close(file),
-            None => ffi::SQLITE_IOERR_CLOSE,
-        };
+        let closed = file_layer::close::<WriteBuffer>(file);
         if written == ffi::SQLITE_OK { closed } else { written }
     }
 }
@@ -255,14 +219,13 @@ pub(crate) mod tests {
     }
 
     fn change_real_methods_of(conn: &Connection, which: c_int, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
-        let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-        control(conn, which, Some(&mut file)).expect("the file");
+        let file = connection::file(conn, which).expect("the file");
         // SAFETY: the file has our methods, and nothing else uses `conn` during the call. The new methods are leaked.
         unsafe {
-            let buffer = buffer(file);
-            let mut methods = *(*buffer).original;
+            let layer = file_layer::layer::<()>(file);
+            let mut methods = *(*layer).original;
             change(&mut methods);
-            (*buffer).original = Box::leak(Box::new(methods));
+            (*layer).original = Box::leak(Box::new(methods));
         }
     }
 

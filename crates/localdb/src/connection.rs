@@ -103,9 +103,13 @@ pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<()
         Role::Checkpointer | Role::Reader => {
             set(conn, path, "synchronous", "FULL", Some("2"))?;
             set(conn, path, "wal_autocheckpoint", "0", Some("0"))?;
-            set(conn, path, "cache_size", if role == Role::Reader { "-2048" } else { "-256" }, None)?;
+            // This holds the top of the tree. Every commit empties it, and a larger one would only slow a scan.
+            set(conn, path, "cache_size", "-256", None)?;
             if role == Role::Reader {
                 set(conn, path, "query_only", "ON", Some("1"))?;
+                let file = file(conn, ffi::SQLITE_FCNTL_FILE_POINTER).map_err(|e| Error::sqlite(path, "opening", e))?;
+                // SAFETY: the connection is new, and never writes.
+                unsafe { crate::read_ahead::install(file) };
             }
             keep_wal(conn, path)?;
         }
@@ -155,6 +159,15 @@ pub(crate) fn file_control<T>(conn: &Connection, operation: std::ffi::c_int, arg
     // SAFETY: the handle is open for as long as `conn` is borrowed; "main" is a C string; `arg` outlives the call, and has the
     // operation's type.
     unsafe { ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), operation, arg.cast()) }
+}
+
+/// The database file for `SQLITE_FCNTL_FILE_POINTER`, or the WAL for `SQLITE_FCNTL_JOURNAL_POINTER`. It may not be open yet.
+pub(crate) fn file(conn: &Connection, which: std::ffi::c_int) -> rusqlite::Result<*mut ffi::sqlite3_file> {
+    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
+    match file_control(conn, which, Some(&mut file)) {
+        ffi::SQLITE_OK => Ok(file),
+        code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
+    }
 }
 
 /// Makes each commit return at most this many free pages to the file system.
@@ -266,14 +279,10 @@ fn call_file(
     conn: &Connection,
     call: impl FnOnce(*mut ffi::sqlite3_file, &ffi::sqlite3_io_methods) -> Option<std::ffi::c_int>,
 ) -> rusqlite::Result<()> {
-    let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-    let code = file_control(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Some(&mut file));
+    let file = file(conn, ffi::SQLITE_FCNTL_FILE_POINTER)?;
     // SAFETY: SQLite has stored a pointer to a file that stays open as long as the connection, and so do its methods.
     let methods = unsafe { file.as_ref().and_then(|open| open.pMethods.as_ref()) };
-    let code = match code {
-        ffi::SQLITE_OK => methods.and_then(|methods| call(file, methods)).unwrap_or(ffi::SQLITE_NOTFOUND),
-        code => code,
-    };
+    let code = methods.and_then(|methods| call(file, methods)).unwrap_or(ffi::SQLITE_NOTFOUND);
     if code == ffi::SQLITE_OK { Ok(()) } else { Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)) }
 }
 

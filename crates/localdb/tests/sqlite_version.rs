@@ -1,6 +1,6 @@
-//! `coalesced_writes.rs` and `data_sync.rs` replace SQLite's file methods, and rely on behavior outside its API.
+//! `coalesced_writes.rs`, `read_ahead.rs` and `data_sync.rs` replace SQLite's file methods, and rely on behavior outside its API.
 
-/// The version with which the assumptions of both were last checked.
+/// The version with which their assumptions were last checked.
 const TESTED: &str = "3.55.0";
 
 #[test]
