@@ -133,10 +133,14 @@ impl Readers {
 
     /// Like [`rows_after`](Self::rows_after), without an allocation for each row.
     pub fn batch_after(&self, after: Position, rows_max: usize, bytes_max: usize) -> Result<RowBatch, Error> {
-        self.collect_after(after, RowBatch::preallocated, |batch, row| {
-            batch.push(row);
-            batch.len() < rows_max && batch.bytes() < bytes_max
-        })
+        self.collect_after(
+            after,
+            || RowBatch::preallocated(bytes_max),
+            |batch, row| {
+                batch.push(row);
+                batch.len() < rows_max && batch.bytes() < bytes_max
+            },
+        )
     }
 
     /// Complete entries starting at `from`, each with the position of its first mutation.

@@ -4,6 +4,8 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::{Mutation, RowMutation};
 use std::ops::Range;
 
+const PREALLOCATED_BYTES_MAX: usize = 256 << 10;
+
 /// A borrowed row, with or without its value.
 pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
 
@@ -35,8 +37,13 @@ enum Stored {
 }
 
 impl RowBatch {
-    pub(crate) fn preallocated() -> Self {
-        Self { buffer: Vec::with_capacity(64 << 10), rows: Vec::with_capacity(1 << 10), record_bytes: 0 }
+    /// A batch that is full with the row that takes it to `bytes_max`. Growing would copy the rows before that.
+    pub(crate) fn preallocated(bytes_max: usize) -> Self {
+        Self {
+            buffer: Vec::with_capacity(2 * bytes_max.min(PREALLOCATED_BYTES_MAX)),
+            rows: Vec::with_capacity(1 << 10),
+            record_bytes: 0,
+        }
     }
 
     pub(crate) fn push(&mut self, row: RowMeta<'_>) {

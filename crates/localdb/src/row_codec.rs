@@ -16,8 +16,8 @@ use crate::damage::Damage;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record, Row, RowMeta, RowMutation};
-use rusqlite::types::ValueRef;
-use rusqlite::{CachedStatement, params};
+use rusqlite::types::{Assign, ValueRef};
+use rusqlite::{CachedStatement, ToSql, ffi, params};
 
 pub(crate) const PUT: i64 = 1;
 pub(crate) const DELETE: i64 = 2;
@@ -266,6 +266,17 @@ impl<'a> Columns<'a> {
     }
 }
 
+/// A blob that SQLite reads in place. Only [`insert_row`] may bind one.
+struct Uncopied<'a>(&'a [u8]);
+
+impl ToSql for Uncopied<'_> {
+    #[allow(unsafe_code, reason = "binds a blob without a copy")]
+    fn to_sql(&self, parameter: Assign<'_>) -> rusqlite::Result<()> {
+        // SAFETY: the bytes outlive the statement's execution, and the next execution binds every parameter again.
+        unsafe { parameter.assign_blob(self.0, ffi::SQLITE_STATIC()) }
+    }
+}
+
 /// Inserts one row, and returns its checksum.
 pub(crate) fn insert_row(insert: &mut CachedStatement<'_>, columns: &Columns<'_>) -> rusqlite::Result<u64> {
     let head = columns.head;
@@ -278,13 +289,13 @@ pub(crate) fn insert_row(insert: &mut CachedStatement<'_>, columns: &Columns<'_>
         head.revision.0,
         head.sub,
         columns.kind,
-        columns.key,
+        columns.key.map(Uncopied),
         columns.create_revision,
         columns.version,
         columns.lease,
         of_row as i64,
         of_value as i64,
-        columns.value
+        columns.value.map(Uncopied)
     ])?;
     Ok(of_row)
 }

@@ -18,6 +18,8 @@ const RANGES_MAX: u64 = 1_024;
 const BATCH_ROWS_MAX: usize = 1_024;
 /// A batch is full once its keys and values reach this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
+/// What the keys of a batch rarely exceed.
+const KEY_BYTES_USUAL: usize = 32 << 10;
 /// The capacity of each channel.
 const BATCHES_WAITING_MAX: usize = 16;
 
@@ -206,7 +208,7 @@ impl Readers {
 
         loop {
             let (batch, covered) = self.confirming(|end| {
-                let mut rows = RowBatch::preallocated();
+                let mut rows = RowBatch::preallocated(KEY_BYTES_USUAL);
                 let covered = self.walk(conn, first..=last.min(end), false, |row, _| {
                     row.lend(|row| rows.push(row))?;
                     if let Some(after_row) = plan.after_row {

@@ -88,7 +88,7 @@ impl Reader {
         let read = self.read_rows(&rows, short_max, epoch, reservation).await?;
 
         let mut values = vec![Bytes::new(); slots.len()];
-        for (of_row, value) in slots_by_row().zip(read) {
+        for (of_row, value) in slots_by_row().zip(read.into_iter().flatten()) {
             // A row's last slot takes the value itself, because the first clone of a `Bytes` allocates.
             for (&(_, slot), value) in of_row.iter().zip(std::iter::repeat_n(value, of_row.len())) {
                 values[slot] = value;
@@ -97,16 +97,17 @@ impl Reader {
         Ok(values)
     }
 
+    /// Returns the values in order, in one list for each lane.
     async fn read_rows(
         &self,
         at: &Arc<[Position]>,
         short_max: usize,
         epoch: &ReadEpoch,
         reservation: &mut Reservation,
-    ) -> Result<Vec<Bytes>, ReadFailure> {
+    ) -> Result<Vec<Vec<Bytes>>, ReadFailure> {
         let are_few = at.len() <= FEW_VALUES_MAX;
         if are_few && let Some(values) = self.read_few(at.clone(), reservation).await? {
-            return Ok(values);
+            return Ok(vec![values]);
         }
 
         let pool = if are_few { Pool::Reserve } else { Pool::Shared };
@@ -115,7 +116,11 @@ impl Reader {
         let mut length = Length::Unknown;
         // Each lane is the range of `at` that it has yet to read, and its values so far.
         let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, FEW_VALUES_MAX));
-        let lane = |start: usize| (start..at.len().min(start + lane_values), Vec::new());
+        let lane = |start: usize| {
+            let unread = start..at.len().min(start + lane_values);
+            let values = Vec::with_capacity(unread.len());
+            (unread, values)
+        };
         let mut lanes: Vec<_> = (0..at.len()).step_by(lane_values).map(lane).collect();
         loop {
             let open: Vec<_> = lanes.iter_mut().filter(|(unread, _)| !unread.is_empty()).collect();
@@ -154,7 +159,7 @@ impl Reader {
         }
         let pool = if bytes <= short_max { Pool::Reserve } else { pool };
         self.reserve(pool, reservation, bytes).await?;
-        Ok(lanes.into_iter().flat_map(|(_, values)| values).collect())
+        Ok(lanes.into_iter().map(|(_, values)| values).collect())
     }
 
     /// `None` if a row is missing, or if the values need memory that is not available at once.
