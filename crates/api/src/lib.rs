@@ -5,6 +5,7 @@
 //! Start reading at [`log::Entry`].
 
 pub mod destination;
+pub mod fields;
 pub mod hash;
 pub mod ids;
 pub mod log;

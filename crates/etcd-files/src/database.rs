@@ -218,7 +218,7 @@ mod tests {
             let value = vec![1; if revision == 9 { 5000 } else { 100 }].into();
             let kv =
                 KeyValue { key, value, create_revision: 2, mod_revision: revision, version: revision - 1, lease: 7 };
-            (revision_key(Revision(revision), 0), kv.encode_to_vec())
+            (revision_key(Revision(revision), 0).into(), kv.encode_to_vec())
         };
         let named = |name: &str, value: Vec<u8>| vec![(name.as_bytes().to_vec(), value)];
         let buckets = std::collections::BTreeMap::from([
@@ -227,14 +227,16 @@ mod tests {
             ("authUsers", named("user", StoredUser { name: "user".into(), ..Default::default() }.encode_to_vec())),
             ("key", (2..40).map(put).collect()),
             ("lease", named("7", StoredLease { id: 7, ttl: 60, remaining_ttl: 5 }.encode_to_vec())),
-            ("meta", named("scheduledCompactRev", revision_key(Revision(20), 0))),
+            ("meta", named("scheduledCompactRev", revision_key(Revision(20), 0).into())),
         ]);
         let plan = |items: &Vec<(Vec<u8>, Vec<u8>)>| {
             TreePlan::new(|add| items.iter().try_for_each(|(key, value)| add(key, value.len()))).unwrap()
         };
         let mut file = vec![];
         FilePlan::new(buckets.iter().map(|(name, items)| (*name, plan(items))))
-            .write(&mut file, |name, bucket| buckets[name].iter().try_for_each(|(key, value)| bucket.push(key, value)))
+            .write(&mut file, |name, bucket| {
+                buckets[name].iter().try_for_each(|(key, value)| bucket.push(key, &[value]))
+            })
             .unwrap();
         file
     }

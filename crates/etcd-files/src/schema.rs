@@ -5,8 +5,11 @@ use netsy_api::ids::Revision;
 use prost::Message;
 
 /// `| 8 revision, BE | '_' | 8 sub revision, BE |`
-pub(crate) fn revision_key(revision: Revision, sub: u32) -> Vec<u8> {
-    [&revision.0.to_be_bytes()[..], b"_", &u64::from(sub).to_be_bytes()].concat()
+pub(crate) fn revision_key(revision: Revision, sub: u32) -> [u8; 17] {
+    let mut key = [b'_'; 17];
+    key[..8].copy_from_slice(&revision.0.to_be_bytes());
+    key[9..].copy_from_slice(&u64::from(sub).to_be_bytes());
+    key
 }
 
 /// The revision, the sub revision, and whether the key marks a tombstone.

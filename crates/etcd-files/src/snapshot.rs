@@ -3,19 +3,23 @@
 use crate::bolt::{FilePlan, TreePlan};
 use crate::schema::{StoredLease, StoredRole, StoredUser, revision_key};
 use netsy_api::authpb::UserAddOptions;
+use netsy_api::fields::{put_bytes, put_length, put_number};
 use netsy_api::ids::{LeaseId, LogIndex, Revision, Term};
-use netsy_api::mvccpb::KeyValue;
 use netsy_localdb::{KeyChange, RowMutation};
 use netsy_mvcc::auth::AuthState;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 /// The bucket of the keys' history.
 const KEYS: &str = "key";
-const VALUE_FIELD: u32 = 5;
-const LEASE_FIELD: u32 = 6;
+/// The field numbers of `KeyValue`.
+const KEY_FIELD: u8 = 1;
+const CREATE_REVISION_FIELD: u8 = 2;
+const MOD_REVISION_FIELD: u8 = 3;
+const VERSION_FIELD: u8 = 4;
+const VALUE_FIELD: u8 = 5;
+const LEASE_FIELD: u8 = 6;
 
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -55,11 +59,11 @@ impl<H: KeyHistory> EtcdSnapshot<H> {
         for (name, items) in &small_buckets {
             plans.insert(*name, TreePlan::new(|add| items.iter().try_for_each(|(key, value)| add(key, value.len())))?);
         }
-        let mut encoded = vec![];
+        let mut item = Item::default();
         let keys = TreePlan::new(|add| {
             history.for_each_key(|change| {
-                let unread_bytes = encode_change(&change, &mut encoded);
-                add(&change_key(&change), encoded.len() + unread_bytes)
+                let bytes = item.encode(&change);
+                add(&item.key, bytes)
             })
         })?;
         plans.insert(KEYS, keys);
@@ -73,57 +77,60 @@ impl<H: KeyHistory> EtcdSnapshot<H> {
 
     /// Writes the file, without the SHA-256 that ends a saved snapshot. Blocks.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        let mut encoded = vec![];
+        let mut item = Item::default();
         self.plan.write(out, |name, bucket| match self.small_buckets.get(name) {
-            Some(items) => items.iter().try_for_each(|(key, value)| bucket.push(key, value)),
+            Some(items) => items.iter().try_for_each(|(key, value)| bucket.push(key, &[value])),
             None => self.history.for_each_value(|change| {
-                encode_change(&change, &mut encoded);
-                bucket.push(&change_key(&change), &encoded)
+                item.encode(&change);
+                let value = match change.what {
+                    RowMutation::Put { value: Some(value), .. } => value,
+                    _ => &[],
+                };
+                bucket.push(&item.key, &[&item.head, value, &item.tail])
             }),
         })
     }
 }
 
-/// A tombstone's key ends with `t`.
-fn change_key(change: &KeyChange<'_>) -> Vec<u8> {
-    let mut key = revision_key(change.revision, change.sub);
-    key.extend(matches!(change.what, RowMutation::Delete { .. }).then_some(b't'));
-    key
+/// A change as an item of the bucket [`KEYS`]. Its buffers serve one change after another.
+#[derive(Default)]
+struct Item {
+    /// A tombstone's ends with `t`.
+    key: Vec<u8>,
+    /// The fields of the `KeyValue` before and after the bytes of its value. They are in order, because etcd hashes them.
+    head: Vec<u8>,
+    tail: Vec<u8>,
 }
 
-/// Replaces `out` with the change as a `KeyValue`, in field order because etcd hashes these bytes. Returns the size of the
-/// value if that was not read, and so is missing from `out`.
-fn encode_change(change: &KeyChange<'_>, out: &mut Vec<u8>) -> usize {
-    out.clear();
-    let (key, create_revision, version, lease, value_bytes, value) = match change.what {
-        RowMutation::Put { key, create_revision, version, lease, value_bytes, value } => {
-            (key, create_revision.0, version, lease.0, value_bytes as usize, value)
+impl Item {
+    /// Encodes all but the bytes of the value. Returns the size of the whole `KeyValue`.
+    fn encode(&mut self, change: &KeyChange<'_>) -> usize {
+        for buffer in [&mut self.key, &mut self.head, &mut self.tail] {
+            buffer.clear();
         }
-        RowMutation::Delete { key } => {
-            KeyValue { key: key.to_vec().into(), ..KeyValue::default() }.encode_raw(out);
-            return 0;
+        self.key.extend(revision_key(change.revision, change.sub));
+
+        let mut value_length = 0;
+        match change.what {
+            RowMutation::Put { key, create_revision, version, lease, value_bytes, .. } => {
+                value_length = value_bytes as usize;
+                put_bytes(KEY_FIELD, key, &mut self.head);
+                put_number(CREATE_REVISION_FIELD, create_revision.0 as u64, &mut self.head);
+                put_number(MOD_REVISION_FIELD, change.revision.0 as u64, &mut self.head);
+                put_number(VERSION_FIELD, version as u64, &mut self.head);
+                if value_length > 0 {
+                    put_length(VALUE_FIELD, value_length, &mut self.head);
+                }
+                put_number(LEASE_FIELD, lease.0 as u64, &mut self.tail);
+            }
+            RowMutation::Delete { key } => {
+                self.key.push(b't');
+                put_bytes(KEY_FIELD, key, &mut self.head);
+            }
+            RowMutation::Other(_) => {}
         }
-        RowMutation::Other(_) => return 0,
-    };
-
-    KeyValue {
-        key: key.to_vec().into(),
-        create_revision,
-        mod_revision: change.revision.0,
-        version,
-        ..KeyValue::default()
+        self.head.len() + value_length + self.tail.len()
     }
-    .encode_raw(out);
-    if value_bytes > 0 {
-        encode_key(VALUE_FIELD, WireType::LengthDelimited, out);
-        encode_varint(value_bytes as u64, out);
-        out.extend_from_slice(value.unwrap_or_default());
-    }
-    if lease != 0 {
-        prost::encoding::int64::encode(LEASE_FIELD, &lease, out);
-    }
-
-    if value.is_some() { 0 } else { value_bytes }
 }
 
 fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
@@ -138,7 +145,8 @@ fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
     ];
     if state.compact_revision.0 >= 0 {
         meta.extend(
-            ["scheduledCompactRev", "finishedCompactRev"].map(|name| (name, revision_key(state.compact_revision, 0))),
+            ["scheduledCompactRev", "finishedCompactRev"]
+                .map(|name| (name, revision_key(state.compact_revision, 0).into())),
         );
     }
 

@@ -3,6 +3,7 @@
 use crate::errors::status;
 use crate::status::Status;
 use bytes::{BufMut, Bytes, BytesMut};
+use netsy_api::fields::{field_len, put_length};
 use netsy_node::{NodeError, Reservation, ResponseBudget};
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
@@ -31,6 +32,16 @@ impl Body {
     /// Encodes `message` with its length prefix.
     pub fn of<M: Message>(message: &M) -> Self {
         Self::Whole(framed(message))
+    }
+
+    /// Encodes `head` with one more bytes field, whose `content` is not copied.
+    pub(crate) fn ending_in(head: &impl Message, field: u8, content: Bytes) -> Self {
+        let length = head.encoded_len() + field_len(content.len());
+        let mut before = BytesMut::with_capacity(PREFIX_BYTES + length - content.len());
+        put_prefix(&mut before, length);
+        head.encode_raw(&mut before);
+        put_length(field, content.len(), &mut before);
+        Self::long([before.freeze(), content].into_iter(), PREFIX_BYTES + length, Reservation::default())
     }
 
     /// A message of `length` bytes, prefix included, whose memory is covered by `reservation`.

@@ -25,6 +25,8 @@ const STORAGE_VERSION: &str = "3.6.0";
 pub(crate) const CONCURRENT_MAX: usize = 4;
 /// Well below the 4 MiB that gRPC clients accept by default.
 const BLOB_BYTES: usize = 256 << 10;
+/// Field number of `SnapshotResponse.blob`.
+const BLOB_FIELD: u8 = 3;
 const BLOBS_AHEAD: usize = 4;
 /// A client that takes longer for one blob loses the call.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(60);
@@ -142,7 +144,9 @@ impl Write for Blobs {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
         let remaining_bytes = self.remaining_bytes;
         let version = self.version.to_owned();
-        let response = SnapshotResponse { header: None, remaining_bytes, blob: blob.into(), version };
-        self.blobs.blocking_send(Body::of(&response)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let head = SnapshotResponse { remaining_bytes, version, ..SnapshotResponse::default() };
+        self.blobs
+            .blocking_send(Body::ending_in(&head, BLOB_FIELD, blob.into()))
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }

@@ -3,25 +3,12 @@
 use super::crc;
 use super::error::FormatError;
 use bytes::Bytes;
+use prost::encoding::encode_varint;
 
 /// Bytes of a stored checksum.
 pub(super) const CRC_BYTES: usize = 8;
 /// The smallest frame: a zero length and a checksum.
 pub(super) const FRAME_BYTES_MIN: usize = 1 + CRC_BYTES;
-
-/// Appends a LEB128 number.
-pub(super) fn put_varint(buf: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        buf.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    buf.push(value as u8);
-}
-
-/// Bytes [`put_varint`] appends.
-pub(super) fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
-}
 
 /// Reads a LEB128 number and its length. Returns `None` if it is truncated, not minimal, or wider than 64 bits.
 pub(super) fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
@@ -42,7 +29,7 @@ pub(super) fn read_varint(bytes: &[u8]) -> Option<(u64, usize)> {
 pub(super) fn put_frame(buf: &mut Vec<u8>, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
     buf.reserve(len + 10 + CRC_BYTES);
     let start = buf.len();
-    put_varint(buf, len as u64);
+    encode_varint(len as u64, buf);
     let message = buf.len();
     write(buf);
     debug_assert_eq!(buf.len() - message, len, "a message is as long as was computed");
@@ -113,8 +100,7 @@ mod tests {
     fn varints_round_trip_and_are_canonical() {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
             let mut buf = Vec::new();
-            put_varint(&mut buf, value);
-            assert_eq!(buf.len(), varint_len(value), "{value}");
+            encode_varint(value, &mut buf);
             assert_eq!(read_varint(&buf), Some((value, buf.len())));
             assert_eq!(read_varint(&buf[..buf.len() - 1]), None);
         }

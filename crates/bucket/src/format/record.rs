@@ -4,47 +4,14 @@
 //! small entries.
 
 use super::error::FormatError;
-use super::frame::{put_varint, varint_len};
 use bytes::Bytes;
+use netsy_api::fields::{bytes_len, field_len, number_len, put_bytes, put_length, put_number};
 use netsy_api::file;
 use netsy_api::log::{Entry, Mutation, Row};
 use prost::Message;
 
-const VARINT: u64 = 0;
-const LENGTH: u64 = 2;
-
-/// Length of a number field with a one-byte key; 0 is left out.
-fn number_len(value: u64) -> usize {
-    if value == 0 { 0 } else { 1 + varint_len(value) }
-}
-
-fn put_number(buf: &mut Vec<u8>, field: u64, value: u64) {
-    if value != 0 {
-        put_varint(buf, field << 3 | VARINT);
-        put_varint(buf, value);
-    }
-}
-
-/// Length of a bytes field with a one-byte key; empty ones are left out.
-fn bytes_len(bytes: &[u8]) -> usize {
-    if bytes.is_empty() { 0 } else { message_len(bytes.len()) }
-}
-
-fn put_bytes(buf: &mut Vec<u8>, field: u64, bytes: &[u8]) {
-    if !bytes.is_empty() {
-        put_varint(buf, field << 3 | LENGTH);
-        put_varint(buf, bytes.len() as u64);
-        buf.extend_from_slice(bytes);
-    }
-}
-
-/// Length of a message field with a one-byte key, written even where the message is empty.
-fn message_len(len: usize) -> usize {
-    1 + varint_len(len as u64) + len
-}
-
 /// The variant's field number in `Mutation`, and the length of its message.
-fn kind_len(mutation: &Mutation) -> (u64, usize) {
+fn kind_len(mutation: &Mutation) -> (u8, usize) {
     match mutation {
         Mutation::Put { key, value, create_revision, version, lease } => (
             1,
@@ -68,37 +35,36 @@ fn kind_len(mutation: &Mutation) -> (u64, usize) {
 }
 
 fn mutation_len(mutation: &Mutation) -> usize {
-    message_len(kind_len(mutation).1)
+    field_len(kind_len(mutation).1)
 }
 
 fn put_mutation(buf: &mut Vec<u8>, mutation: &Mutation) {
     let (field, len) = kind_len(mutation);
-    put_varint(buf, field << 3 | LENGTH);
-    put_varint(buf, len as u64);
+    put_length(field, len, buf);
 
     match mutation {
         Mutation::Put { key, value, create_revision, version, lease } => {
-            put_bytes(buf, 1, key);
-            put_bytes(buf, 2, value);
-            put_number(buf, 3, create_revision.0 as u64);
-            put_number(buf, 4, *version as u64);
-            put_number(buf, 5, lease.0 as u64);
+            put_bytes(1, key, buf);
+            put_bytes(2, value, buf);
+            put_number(3, create_revision.0 as u64, buf);
+            put_number(4, *version as u64, buf);
+            put_number(5, lease.0 as u64, buf);
         }
-        Mutation::Delete { key } => put_bytes(buf, 1, key),
+        Mutation::Delete { key } => put_bytes(1, key, buf),
         Mutation::LeaseGrant { id, ttl_seconds } => {
-            put_number(buf, 1, id.0 as u64);
-            put_number(buf, 2, *ttl_seconds as u64);
+            put_number(1, id.0 as u64, buf);
+            put_number(2, *ttl_seconds as u64, buf);
         }
-        Mutation::LeaseRevoke { id } => put_number(buf, 1, id.0 as u64),
+        Mutation::LeaseRevoke { id } => put_number(1, id.0 as u64, buf),
         Mutation::LeaseCheckpoint { id, remaining_seconds } => {
-            put_number(buf, 1, id.0 as u64);
-            put_number(buf, 2, *remaining_seconds as u64);
+            put_number(1, id.0 as u64, buf);
+            put_number(2, *remaining_seconds as u64, buf);
         }
-        Mutation::Compact { revision } => put_number(buf, 1, revision.0 as u64),
+        Mutation::Compact { revision } => put_number(1, revision.0 as u64, buf),
         Mutation::Alarm { member_id, alarm, active } => {
-            put_number(buf, 1, *member_id);
-            put_number(buf, 2, *alarm as i32 as u64);
-            put_number(buf, 3, u64::from(*active));
+            put_number(1, *member_id, buf);
+            put_number(2, *alarm as i32 as u64, buf);
+            put_number(3, u64::from(*active), buf);
         }
     }
 }
@@ -108,17 +74,16 @@ pub(super) fn entry_len(entry: &Entry) -> usize {
         + number_len(entry.term.0)
         + number_len(entry.time.0 as u64)
         + number_len(entry.revision.0 as u64)
-        + entry.mutations.iter().map(|m| message_len(mutation_len(m))).sum::<usize>()
+        + entry.mutations.iter().map(|m| field_len(mutation_len(m))).sum::<usize>()
 }
 
 pub(super) fn put_entry(buf: &mut Vec<u8>, entry: &Entry) {
-    put_number(buf, 1, entry.index.0);
-    put_number(buf, 2, entry.term.0);
-    put_number(buf, 3, entry.time.0 as u64);
-    put_number(buf, 4, entry.revision.0 as u64);
+    put_number(1, entry.index.0, buf);
+    put_number(2, entry.term.0, buf);
+    put_number(3, entry.time.0 as u64, buf);
+    put_number(4, entry.revision.0 as u64, buf);
     for mutation in &entry.mutations {
-        put_varint(buf, 5 << 3 | LENGTH);
-        put_varint(buf, mutation_len(mutation) as u64);
+        put_length(5, mutation_len(mutation), buf);
         put_mutation(buf, mutation);
     }
 }
@@ -130,18 +95,17 @@ pub(super) fn row_len(row: &Row) -> usize {
         + number_len(row.time.0 as u64)
         + number_len(row.revision.0 as u64)
         + number_len(u64::from(row.sub))
-        + message_len(mutation_len(&row.mutation))
+        + field_len(mutation_len(&row.mutation))
 }
 
 pub(super) fn put_row(buf: &mut Vec<u8>, row: &Row) {
-    put_number(buf, 1, row.position.0);
-    put_number(buf, 2, row.index.0);
-    put_number(buf, 3, row.term.0);
-    put_number(buf, 4, row.time.0 as u64);
-    put_number(buf, 5, row.revision.0 as u64);
-    put_number(buf, 6, u64::from(row.sub));
-    put_varint(buf, 7 << 3 | LENGTH);
-    put_varint(buf, mutation_len(&row.mutation) as u64);
+    put_number(1, row.position.0, buf);
+    put_number(2, row.index.0, buf);
+    put_number(3, row.term.0, buf);
+    put_number(4, row.time.0 as u64, buf);
+    put_number(5, row.revision.0 as u64, buf);
+    put_number(6, u64::from(row.sub), buf);
+    put_length(7, mutation_len(&row.mutation), buf);
     put_mutation(buf, &row.mutation);
 }
 

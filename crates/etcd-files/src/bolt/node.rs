@@ -48,23 +48,26 @@ impl Node {
         self.elements.len()
     }
 
-    pub(super) fn push_value(&mut self, key: &[u8], value: &[u8]) {
-        self.push(key, value, Target::Value { flags: 0, bytes: value.len() as u32 });
+    pub(super) fn push_value(&mut self, key: &[u8], value: &[&[u8]]) {
+        let bytes = value.iter().map(|piece| piece.len() as u32).sum();
+        self.push(key, value, Target::Value { flags: 0, bytes });
     }
 
     pub(super) fn push_bucket(&mut self, name: &[u8], root: u64) {
         let root_and_sequence = [root.to_le_bytes(), [0; 8]].concat();
-        self.push(name, &root_and_sequence, Target::Value { flags: BUCKET_ELEMENT, bytes: 16 });
+        self.push(name, &[&root_and_sequence], Target::Value { flags: BUCKET_ELEMENT, bytes: 16 });
     }
 
     pub(super) fn push_child(&mut self, first_key: &[u8], page: u64) {
         self.push(first_key, &[], Target::Child(page));
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8], target: Target) {
+    fn push(&mut self, key: &[u8], value: &[&[u8]], target: Target) {
         self.elements.push(Element { offset: self.data.len(), key_bytes: key.len() as u32, target });
         self.data.extend_from_slice(key);
-        self.data.extend_from_slice(value);
+        for piece in value {
+            self.data.extend_from_slice(piece);
+        }
     }
 
     /// Writes the node as page `id` and empties it. Returns the number of pages.

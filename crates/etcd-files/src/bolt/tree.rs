@@ -94,8 +94,8 @@ impl<'a> TreeWriter<'a> {
         Self { plan, out, first, next_page: first, leaves_written: 0, node: Node::default() }
     }
 
-    /// Adds the next item. Fails if it differs from the plan.
-    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    /// Adds the next item, whose value is in pieces. Fails if it differs from the plan.
+    pub(crate) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<()> {
         let leaf = self.plan.levels[0].get(self.leaves_written);
         let leaf = leaf.filter(|leaf| self.node.len() > 0 || *leaf.first_key == *key).ok_or_else(changed)?;
         self.node.push_value(key, value);
@@ -164,7 +164,7 @@ mod tests {
         let write = |keys: &[u32], value_bytes| {
             let mut out = vec![];
             let mut writer = TreeWriter::new(&plan, 4, &mut out);
-            keys.iter().try_for_each(|key| writer.push(&key.to_be_bytes(), &vec![0; value_bytes]))?;
+            keys.iter().try_for_each(|key| writer.push(&key.to_be_bytes(), &[&vec![0; value_bytes]]))?;
             writer.finish().map(|()| out.len() as u64)
         };
         assert_eq!(write(&[0, 1, 2], 20_000).expect("as planned"), plan.pages() * 4096);

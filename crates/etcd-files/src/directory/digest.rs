@@ -114,7 +114,7 @@ mod tests {
     fn hash(rows: &[Row]) -> String {
         let mut hash = KeysHash::default();
         for &(revision, key, value) in rows {
-            let mut row_key = revision_key(Revision(revision), 0);
+            let mut row_key = revision_key(Revision(revision), 0).to_vec();
             if value.is_empty() {
                 row_key.push(b't');
             }

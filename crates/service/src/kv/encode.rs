@@ -9,10 +9,10 @@ use crate::body::{Body, put_prefix};
 use crate::status::{Code, Status};
 use bytes::{BufMut, Bytes, BytesMut};
 use netsy_api::etcdserverpb::{RangeResponse, ResponseHeader};
+use netsy_api::fields::{bytes_len, field_len, number_len, put_bytes, put_length, put_number};
 use netsy_mvcc::{KvRef, RangeResult, ValueRef};
 use netsy_node::Reservation;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use std::collections::VecDeque;
 
 /// Responses up to this size are encoded in one piece.
@@ -87,8 +87,7 @@ impl LazyMessage {
     /// Appends a message field.
     pub(super) fn nested(self, field: u8, inner: Self) -> Self {
         let mut head = Vec::new();
-        encode_key(field.into(), WireType::LengthDelimited, &mut head);
-        encode_varint(inner.length as u64, &mut head);
+        put_length(field, inner.length, &mut head);
         let mut outer = self.encoded(head);
         outer.length += inner.length;
         outer.segments.extend(inner.segments);
@@ -182,27 +181,14 @@ fn value_of(kv: &KvRef) -> &[u8] {
     }
 }
 
-/// Length of a length-delimited field of `length` bytes with a one-byte tag.
-pub(crate) fn field_len(length: usize) -> usize {
-    1 + encoded_len_varint(length as u64) + length
-}
-
-fn bytes_len(bytes: &[u8]) -> usize {
-    if bytes.is_empty() { 0 } else { field_len(bytes.len()) }
-}
-
-fn int_len(number: i64) -> usize {
-    if number == 0 { 0 } else { 1 + encoded_len_varint(number as u64) }
-}
-
 /// Length of the KeyValue message.
 pub(crate) fn kv_len(kv: &KvRef) -> usize {
     bytes_len(&kv.key)
-        + int_len(kv.create_revision.0)
-        + int_len(kv.mod_revision.0)
-        + int_len(kv.version)
+        + number_len(kv.create_revision.0 as u64)
+        + number_len(kv.mod_revision.0 as u64)
+        + number_len(kv.version as u64)
         + bytes_len(value_of(kv))
-        + int_len(kv.lease.0)
+        + number_len(kv.lease.0 as u64)
 }
 
 /// Encodes the key-value as field number `field`.
@@ -214,33 +200,20 @@ pub(crate) fn put_kv(field: u8, kv: &KvRef, out: &mut impl BufMut) {
 
 /// Encodes the key-value as field number `field`, up to the start of the value's bytes.
 fn put_kv_head(field: u8, kv: &KvRef, out: &mut impl BufMut) {
-    out.put_u8(field << 3 | 2);
-    encode_varint(kv_len(kv) as u64, out);
-    if !kv.key.is_empty() {
-        out.put_u8(1 << 3 | 2);
-        encode_varint(kv.key.len() as u64, out);
-        out.put_slice(&kv.key);
-    }
-    put_int(2, kv.create_revision.0, out);
-    put_int(3, kv.mod_revision.0, out);
-    put_int(4, kv.version, out);
+    put_length(field, kv_len(kv), out);
+    put_bytes(1, &kv.key, out);
+    put_number(2, kv.create_revision.0 as u64, out);
+    put_number(3, kv.mod_revision.0 as u64, out);
+    put_number(4, kv.version as u64, out);
     let value = value_of(kv);
     if !value.is_empty() {
-        out.put_u8(5 << 3 | 2);
-        encode_varint(value.len() as u64, out);
+        put_length(5, value.len(), out);
     }
 }
 
 /// Encodes the fields that follow the value.
 fn put_kv_tail(kv: &KvRef, out: &mut impl BufMut) {
-    put_int(6, kv.lease.0, out);
-}
-
-fn put_int(tag: u8, number: i64, out: &mut impl BufMut) {
-    if number != 0 {
-        out.put_u8(tag << 3);
-        encode_varint(number as u64, out);
-    }
+    put_number(6, kv.lease.0 as u64, out);
 }
 
 #[cfg(test)]

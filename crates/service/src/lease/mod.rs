@@ -7,7 +7,7 @@ use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{refused, status, timed_out, wrong_outcome};
-use crate::kv::encode::{check_length, field_len};
+use crate::kv::encode::check_length;
 use crate::kv::{timing, write, written};
 use crate::metrics::RequestType;
 use crate::status::Status;
@@ -16,13 +16,13 @@ use netsy_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use netsy_api::fields::{field_len, put_length};
 use netsy_api::ids::LeaseId;
 use netsy_mvcc::{KeyList, Outcome, WriteRequest};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// Field number of `LeaseTimeToLiveResponse.keys`.
-const TIME_TO_LIVE_KEYS: u32 = 5;
+const TIME_TO_LIVE_KEYS: u8 = 5;
 
 /// LeaseGrant.
 pub(crate) async fn grant(service: &Service, cx: &RequestContext, request: LeaseGrantRequest) -> Result<Body, Status> {
@@ -83,8 +83,7 @@ fn framed_with_keys(head: &LeaseTimeToLiveResponse, keys: &KeyList) -> Result<By
     put_prefix(&mut out, length);
     head.encode_raw(&mut out);
     for key in keys.iter() {
-        encode_key(TIME_TO_LIVE_KEYS, WireType::LengthDelimited, &mut out);
-        encode_varint(key.len() as u64, &mut out);
+        put_length(TIME_TO_LIVE_KEYS, key.len(), &mut out);
         out.extend_from_slice(key);
     }
     Ok(out.into())

@@ -3,10 +3,11 @@
 use crate::body::PREFIX_BYTES;
 use crate::body::put_prefix;
 use crate::frames::FramesWriter;
-use crate::kv::encode::{field_len, kv_len, put_kv};
+use crate::kv::encode::{kv_len, put_kv};
 use crate::status::{Code, Status};
 use bytes::{BufMut, BytesMut};
 use netsy_api::etcdserverpb::{ResponseHeader, WatchResponse};
+use netsy_api::fields::field_len;
 use netsy_api::ids::{Revision, Term};
 use netsy_api::mvccpb::event::EventType;
 use netsy_mvcc::{Event, EventKind};
