@@ -10,8 +10,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 const QUEUE_BATCHES_MAX: usize = 2;
-const BATCH_ROWS_MAX: usize = 16 << 10;
-const BATCH_BYTES_MAX: usize = 4 << 20;
+/// A batch is consumed while it is still in the CPU's cache.
+const BATCH_ROWS_MAX: usize = 2 << 10;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// Keys and values may be slices of large buffers: a consumer copies what it keeps.
 pub enum Batch {

@@ -88,7 +88,7 @@ pub(crate) fn decrypt(bytes: &Bytes, key: &DataKey) -> Result<Bytes, FormatError
     Ok(with_checksum(buf).bytes)
 }
 
-fn header_frame(header: FileHeader, schema_version: u32) -> Vec<u8> {
+pub(super) fn header_frame(header: FileHeader, schema_version: u32) -> Vec<u8> {
     let header = FileHeader { schema_version, ..header };
     let mut buf = vec![];
     put_frame(&mut buf, header.encoded_len(), |buf| header.encode_raw(buf));

@@ -1,7 +1,7 @@
 //! A file of schema 2: `frame(header) body crc`, where the body is `frame(record)… frame(footer)`,
 //! plain or as one zstd frame.
 
-use super::encrypted::{ENCRYPTED_SCHEMA_VERSION, decrypt_body, with_checksum};
+use super::encrypted::{ENCRYPTED_SCHEMA_VERSION, decrypt_body, header_frame, with_checksum};
 use super::error::FormatError;
 use super::frame::{CRC_BYTES, FRAME_BYTES_MIN, FrameReader, put_frame};
 use super::record::{entry_len, put_entry, put_row, row_len};
@@ -115,62 +115,69 @@ const SAMPLE_PIECES: usize = 4;
 /// Size of each piece.
 const SAMPLE_PIECE_BYTES: usize = 4 << 10;
 
-/// Returns `None` if compression saves less than a sixteenth. Deterministic.
-fn compress(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
+/// Appends the compressed `bytes` to `out`. Returns `None` if that saves less than a sixteenth. Deterministic.
+fn compress(bytes: &[u8], level: i32, out: Vec<u8>) -> Option<Vec<u8>> {
     if bytes.len() > SAMPLE_ABOVE_BYTES {
         let piece =
             |n: usize| bytes.get(bytes.len() / SAMPLE_PIECES * n..).and_then(|rest| rest.get(..SAMPLE_PIECE_BYTES));
         let sample: Vec<u8> = (0..SAMPLE_PIECES).filter_map(piece).flatten().copied().collect();
-        compress_all(&sample, level)?;
+        compress_all(&sample, level, Vec::new())?;
     }
-    compress_all(bytes, level)
+    compress_all(bytes, level, out)
 }
 
-fn compress_all(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
-    let compressed = COMPRESSOR.with_borrow_mut(|slot| {
+fn compress_all(bytes: &[u8], level: i32, mut out: Vec<u8>) -> Option<Vec<u8>> {
+    let start = out.len();
+    COMPRESSOR.with_borrow_mut(|slot| {
         if slot.is_none() {
             *slot = CCtx::try_create();
         }
-        compress_with(slot.as_mut()?, bytes, level).ok()
+        compress_with(slot.as_mut()?, bytes, level, &mut out).ok()
     })?;
-    (compressed.len() < bytes.len() - bytes.len() / 16).then_some(compressed)
+    (out.len() - start < bytes.len() - bytes.len() / 16).then_some(out)
 }
 
-/// Writes one frame that declares its content size. Works block by block, so that it can yield in between.
-fn compress_with(context: &mut CCtx<'_>, mut bytes: &[u8], level: i32) -> Result<Vec<u8>, ErrorCode> {
+/// Appends one frame that declares its content size. Works block by block, so that it can yield in between.
+fn compress_with(context: &mut CCtx<'_>, mut bytes: &[u8], level: i32, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
     context.reset(ResetDirective::SessionOnly)?;
     context.set_parameter(CParameter::CompressionLevel(level))?;
     context.set_pledged_src_size(Some(bytes.len() as u64))?;
-    let mut compressed = Vec::with_capacity(compress_bound(bytes.len()));
-    let mut to = OutBuffer::around(&mut compressed);
+
+    let start = out.len();
+    out.reserve_exact(compress_bound(bytes.len()) + CRC_BYTES);
+    let mut to = OutBuffer::around_pos(out, start);
     loop {
         let (block, rest) = bytes.split_at(bytes.len().min(ZSTD_BLOCK_BYTES_MAX));
         let then = if rest.is_empty() { ZSTD_EndDirective::ZSTD_e_end } else { ZSTD_EndDirective::ZSTD_e_continue };
         // The output has worst-case capacity, so one call consumes the whole block.
         context.compress_stream2(&mut to, &mut InBuffer::around(block), then)?;
         if rest.is_empty() {
-            break;
+            return Ok(());
         }
         bytes = rest;
         yield_point();
     }
-    Ok(compressed)
 }
 
 /// Builds the file from header and body. Fills in the header fields that depend on the body.
 pub(super) fn assemble(kind: Kind, mut header: FileHeader, body: &Body) -> EncodedFile {
-    let compressed =
-        if body.bytes.len() > COMPRESS_ABOVE_BYTES { compress(&body.bytes, zstd_level(kind)) } else { None };
-    header.schema_version = SCHEMA_VERSION;
     header.kind = kind as i32;
-    header.compression = if compressed.is_some() { Compression::Zstd } else { Compression::None } as i32;
     header.records_count = body.records as i64;
     header.body_bytes = body.bytes.len() as u64;
-    let stored = compressed.as_deref().unwrap_or(&body.bytes);
-    let mut buf = Vec::with_capacity(header.encoded_len() + stored.len() + 32);
-    put_frame(&mut buf, header.encoded_len(), |buf| header.encode_raw(buf));
-    in_pieces(stored).for_each(|piece| buf.extend_from_slice(piece));
-    with_checksum(buf)
+    let begin = |compression: Compression| {
+        header_frame(FileHeader { compression: compression as i32, ..header.clone() }, SCHEMA_VERSION)
+    };
+
+    if body.bytes.len() > COMPRESS_ABOVE_BYTES
+        && let Some(compressed) = compress(&body.bytes, zstd_level(kind), begin(Compression::Zstd))
+    {
+        return with_checksum(compressed);
+    }
+
+    let mut plain = begin(Compression::None);
+    plain.reserve_exact(body.bytes.len() + CRC_BYTES);
+    in_pieces(&body.bytes).for_each(|piece| plain.extend_from_slice(piece));
+    with_checksum(plain)
 }
 
 /// Reads the header at the start of `bytes`, which may be only a prefix of the file.
