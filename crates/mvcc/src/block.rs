@@ -58,7 +58,10 @@ fn head(suffix: &[u8]) -> u64 {
 }
 
 fn shared_len(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    // Keys can share kilobytes, so compare words first.
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0).take_while(|(a, b)| a == b).count();
+    let start = 8 * words;
+    start + a[start..].iter().zip(&b[start..]).take_while(|(a, b)| a == b).count()
 }
 
 /// Reserves capacity in small increments. Most blocks are long-lived, and doubling would waste a quarter of the memory.

@@ -109,6 +109,14 @@ impl<'a> Effects<'a> {
         if bytes > self.bytes_left { Err(Error::RequestTooLarge) } else { Ok(()) }
     }
 
+    /// Makes space for this many more key changes at once, because growing would copy those before.
+    pub(crate) fn reserve(&mut self, changes: usize) {
+        let changes = changes.min(self.bytes_left / DELETE_FRAME_BYTES);
+        // A writer's record may precede them, and a revoke follow.
+        self.mutations.reserve(changes + 2);
+        self.events.reserve(changes);
+    }
+
     fn charge(&mut self, bytes: usize) -> Result<(), Error> {
         if self.mutations.len() >= MUTATIONS_MAX {
             return Err(Error::RequestTooLarge);
@@ -185,7 +193,9 @@ impl<'a> Effects<'a> {
 
     /// Deletes a key. Returns false if it does not exist.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<bool, Error> {
-        let Some(before) = self.store.head_version(&key).copied() else { return Ok(false) };
+        let Some(before) = self.store.index.newest_mut(&key).copied().filter(Version::is_live) else {
+            return Ok(false);
+        };
         self.tombstone(key, Some(before)).map(|()| true)
     }
 

@@ -4,6 +4,7 @@ use crate::allowance::Allowance;
 use crate::compare::ScanBudget;
 use crate::effects::Effects;
 use crate::error::Error;
+use crate::key_copier::KeyCopier;
 use crate::key_range::KeyRange;
 use crate::request::{Evaluated, Outcome, WriteRequest};
 use crate::store::Store;
@@ -203,9 +204,10 @@ pub(crate) fn delete_range(
         Some(key) => vec![Bytes::copy_from_slice(key)],
         None => {
             let mut keys = Vec::new();
+            let mut copier = KeyCopier::default();
             let stopped = effects.store.index.for_each(&range, None, |key, versions| {
                 if versions.newest().is_live() {
-                    keys.push(Bytes::from(key.to_vec()));
+                    keys.push(copier.copy(&key.parts()));
                 } else if let Err(error) = budget.spend() {
                     return ControlFlow::Break(error);
                 }
@@ -218,6 +220,7 @@ pub(crate) fn delete_range(
         }
     };
     effects.check_deletes(&keys)?;
+    effects.reserve(keys.len());
 
     let mut deleted = 0;
     let mut prevs = Vec::new();
@@ -250,8 +253,10 @@ fn grant(effects: &mut Effects<'_>, id: LeaseId, ttl_seconds: i64, candidates: &
 
 /// Revokes an existing lease and deletes its keys, in key order and in one revision.
 fn revoke(effects: &mut Effects<'_>, id: LeaseId) -> Result<(), Error> {
-    let keys = effects.store.lessor.get(id).map(|lease| lease.keys.iter().map(|k| Bytes::copy_from_slice(k)));
-    let keys: Vec<Bytes> = keys.into_iter().flatten().collect();
+    let mut copier = KeyCopier::default();
+    let attached = effects.store.lessor.get(id).map(|lease| lease.keys.iter()).unwrap_or_default();
+    let keys: Vec<Bytes> = attached.map(|key| copier.copy(&[key])).collect();
+    effects.reserve(keys.len());
     for key in keys {
         effects.delete(key)?;
     }

@@ -255,10 +255,12 @@ pub(crate) struct KeyIndex {
     branches: Vec<Branch>,
     histories: Histories,
     keys: usize,
+    /// Where the last write went. Range deletes, revokes and loads write adjacent keys. It may be stale.
+    last_written: LeafLocation,
 }
 
 /// The location of a leaf.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct LeafLocation {
     branch: usize,
     leaf: usize,
@@ -272,6 +274,23 @@ impl KeyIndex {
             Err(at) => at.saturating_sub(1),
         };
         Some(LeafLocation { branch, leaf })
+    }
+
+    /// The leaf of a key that is about to be written, and what [`Block::find`] returns there.
+    fn seek(&mut self, key: &[u8]) -> Option<(LeafLocation, Result<usize, usize>)> {
+        let last = self.last_written;
+        if let Some(leaf) = self.leaf(last) {
+            let found = leaf.find(key);
+            // A key beyond either end of the leaf may belong to a neighbour.
+            let is_inside = |at: usize| at > 0 && (at < leaf.len() || self.next_leaf(last).is_none());
+            if found.err().is_none_or(is_inside) {
+                return Some((last, found));
+            }
+        }
+
+        let place = self.place(key)?;
+        self.last_written = place;
+        Some((place, self.leaf(place)?.find(key)))
     }
 
     fn leaf(&self, place: LeafLocation) -> Option<&Leaf> {
@@ -298,9 +317,8 @@ impl KeyIndex {
 
     /// The newest version of a key.
     pub(crate) fn newest_mut(&mut self, key: &[u8]) -> Option<&mut Version> {
-        let leaf = self.place(key).and_then(|place| self.leaf_mut(place))?;
-        let at = leaf.find(key).ok()?;
-        leaf.item_mut(at)
+        let (place, found) = self.seek(key)?;
+        self.leaf_mut(place)?.item_mut(found.ok()?)
     }
 
     /// The number of keys, including deleted ones that compaction has not removed.
@@ -320,7 +338,7 @@ impl KeyIndex {
         mut version: Version,
         finish: impl FnOnce(&mut Version, Option<&Version>),
     ) -> Option<Version> {
-        let Some(place) = self.place(key) else {
+        let Some((place, found)) = self.seek(key) else {
             finish(&mut version, None);
             let mut leaf = Leaf::new();
             let mut leaves = Block::new();
@@ -333,7 +351,7 @@ impl KeyIndex {
         };
 
         let leaf = self.branches[place.branch].leaves.item_mut(place.leaf)?;
-        match leaf.find(key) {
+        match found {
             Ok(at) => {
                 let newest = leaf.item_mut(at)?;
                 let before = *newest;

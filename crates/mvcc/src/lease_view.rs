@@ -105,17 +105,17 @@ impl Store {
         let in_flight: BTreeSet<&[u8]> = in_flight.collect();
 
         // Any other key is attached at the visible revision if it is at the head.
-        let at_head = self.lessor.get(id).into_iter().flat_map(|lease| lease.keys.iter().map(|key| &**key));
+        let at_head = self.lessor.get(id).map(|lease| lease.keys.iter()).unwrap_or_default().map(|key| &**key);
+        if in_flight.is_empty() {
+            return at_head.collect();
+        }
+
         let settled = at_head.filter(|key| !in_flight.contains(key));
         let is_attached = |key: &&[u8]| {
             let version = self.index.get(key).and_then(|versions| versions.at(self.visible.revision));
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
         let mut keys: Vec<&[u8]> = in_flight.iter().copied().filter(is_attached).collect();
-        if keys.is_empty() {
-            return settled.collect();
-        }
-
         keys.extend(settled);
         keys.sort();
         keys.into_iter().collect()

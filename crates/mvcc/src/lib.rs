@@ -24,6 +24,7 @@ mod error;
 mod evaluate;
 mod hash_kv;
 mod intervals;
+mod key_copier;
 mod key_index;
 mod key_list;
 mod key_range;

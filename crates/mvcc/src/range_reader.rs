@@ -3,19 +3,17 @@
 use crate::block::KeyParts;
 use crate::check::check_range;
 use crate::error::Error;
+use crate::key_copier::KeyCopier;
 use crate::key_index::Version;
 use crate::key_range::KeyRange;
 use crate::pins::Pin;
 use crate::store::Store;
 use crate::types::{KvRef, ValueRef};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use netsy_api::ids::{Position, Revision};
 use std::ops::ControlFlow;
-
-/// A result's keys are copied into shared buffers of this size, so that a large result needs few allocations.
-const KEY_CHUNK_BYTES: usize = 16 << 10;
 
 /// Results shorter than this are not worth reallocating to release spare capacity.
 const SPARE_MIN: usize = 64;
@@ -96,6 +94,7 @@ pub struct RangeReader {
     collected: usize,
     count: u64,
     kvs: Vec<KvRef>,
+    keys: KeyCopier,
     key_bytes: usize,
     /// A larger result is discarded. See [`Self::keep_at_most`].
     kept_bytes_max: usize,
@@ -159,6 +158,7 @@ impl RangeReader {
             collected: 0,
             count: 0,
             kvs: Vec::new(),
+            keys: KeyCopier::default(),
             key_bytes: 0,
             kept_bytes_max: usize::MAX,
             discarded: None,
@@ -203,15 +203,11 @@ impl RangeReader {
 
         if self.collected < self.fetch {
             self.reserve(keys_budget);
-            let mut chunk = BytesMut::new();
             stopped_at = store.index.for_each(&range, after.as_deref(), |key, versions| {
                 if let Some(version) = versions.at(at) {
                     if self.filters.as_ref().is_none_or(|f| f.accept(version)) {
-                        if chunk.capacity() < key.len() {
-                            chunk = BytesMut::with_capacity(KEY_CHUNK_BYTES.max(key.len()));
-                        }
-                        key.parts().iter().for_each(|part| chunk.extend_from_slice(part));
-                        self.collect(store, chunk.split().freeze(), version);
+                        let key = self.keys.copy(&key.parts());
+                        self.collect(store, key, version);
                     }
                     self.count += 1;
                 }
