@@ -5,13 +5,14 @@ use crate::host::blocking;
 use crate::integrity::Integrity;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
 use netsy_api::peer::{DigestRequest, DigestResponse, NotRun};
-use netsy_localdb::DigestPoint;
+use netsy_localdb::{DigestPoint, StableScan};
 use netsy_peer::{ForwardReply, ForwardRequest};
 use netsy_runtime::low_priority::{throttled, yield_point};
 use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
 /// How long a node that lags waits for the requested entry.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,18 +33,8 @@ impl Integrity {
             (store.compact_revision() <= point.compact_revision && store.has_records_at(point.index)).then(begin)?
         };
 
-        // The scan ends early if this future is dropped.
-        let wanted = Arc::new(());
-        let still_wanted = Arc::downgrade(&wanted);
-        let proceed = move || {
-            yield_point();
-            still_wanted.strong_count() > 0
-        };
-        let scanned = blocking(move || throttled(|| scan.state_digest(point, proceed))).await.ok()?;
-        let digest = scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?;
-
-        let is_stale = digest.is_some() && self.state.store.is_replaced(state);
-        if is_stale { None } else { digest }
+        let digest = self.results.last_scan.share((state, point), scan_digest(scan, point)).await;
+        digest.filter(|_| !self.state.store.is_replaced(state))
     }
 
     /// Responds to another node's request.
@@ -93,4 +84,17 @@ impl Integrity {
         }
         None
     }
+}
+
+async fn scan_digest(scan: StableScan, point: DigestPoint) -> Option<u64> {
+    // The scan ends early if this future is dropped.
+    let wanted = Arc::new(());
+    let still_wanted = Arc::downgrade(&wanted);
+    let proceed = move || {
+        yield_point();
+        still_wanted.strong_count() > 0
+    };
+
+    let scanned = blocking(move || throttled(|| scan.state_digest(point, proceed))).await.ok()?;
+    scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?
 }

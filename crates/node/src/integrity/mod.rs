@@ -6,6 +6,7 @@
 mod bucket_digest;
 mod compare;
 pub(crate) mod digest;
+mod last_scan;
 mod pace;
 mod scrub;
 pub(crate) mod snapshot_check;
@@ -13,6 +14,7 @@ pub(crate) mod snapshot_check;
 mod tests;
 
 use crate::apply::AppliedState;
+use crate::apply::store::Generation;
 use crate::cluster::peers::PeerLinks;
 use crate::driver::Driver;
 use crate::host::Host;
@@ -20,8 +22,10 @@ use crate::host::report_files::{ReportFiles, ReportNames};
 use crate::log::LocalLog;
 use crate::telemetry::conditions::{Found, Kind, Occurrence};
 use crate::write::LogThread;
+use last_scan::LastScan;
 use netsy_api::ids::NodeId;
 use netsy_bucket::log::ObjectLog;
+use netsy_localdb::DigestPoint;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -83,6 +87,7 @@ pub(crate) struct CheckResults {
     status: Mutex<IntegrityStatus>,
     /// Rotates the node whose digest is requested first.
     next_witness: AtomicUsize,
+    last_scan: LastScan<(Generation, DigestPoint)>,
 }
 
 impl Integrity {
