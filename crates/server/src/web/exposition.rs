@@ -10,11 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Holds a usual page.
 const PAGE_BYTES: usize = 256 << 10;
+/// Every integer below this is a float.
+const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Samples belong to the family that was begun last.
 pub(super) struct Page {
     text: String,
     family: String,
+    /// The labels of the current series, each followed by a comma.
+    labels: String,
 }
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
@@ -40,7 +44,7 @@ impl Page {
     pub(super) fn new(families: &[MetricFamily]) -> prometheus::Result<Self> {
         let mut text = String::with_capacity(PAGE_BYTES);
         TextEncoder::new().encode_utf8(families, &mut text)?;
-        Ok(Self { text, family: String::new() })
+        Ok(Self { text, family: String::new(), labels: String::new() })
     }
 
     pub(super) fn into_text(self) -> String {
@@ -60,7 +64,8 @@ impl Page {
 
     /// Adds a series to a counter or a gauge.
     pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Number) {
-        self.line("", &label_list(labels), None, value.value());
+        self.begin_series(labels);
+        self.line("", None, value.value());
     }
 
     /// Adds a series to a histogram.
@@ -69,23 +74,33 @@ impl Page {
     }
 
     pub(super) fn buckets_of(&mut self, labels: Labels<'_>, histogram: &proto::Histogram) {
-        let labels = label_list(labels);
+        self.begin_series(labels);
         for bucket in histogram.get_bucket() {
-            self.line("_bucket", &labels, Some(bucket.upper_bound()), bucket.cumulative_count().value());
+            self.line("_bucket", Some(bucket.upper_bound()), bucket.cumulative_count().value());
         }
 
         let count = histogram.get_sample_count().value();
-        self.line("_bucket", &labels, Some(f64::INFINITY), count);
-        self.line("_sum", &labels, None, histogram.get_sample_sum());
-        self.line("_count", &labels, None, count);
+        self.line("_bucket", Some(f64::INFINITY), count);
+        self.line("_sum", None, histogram.get_sample_sum());
+        self.line("_count", None, count);
     }
 
-    /// `labels` is a [`label_list`], and `bound` a bucket's upper bound.
-    fn line(&mut self, suffix: &str, labels: &str, bound: Option<f64>, value: f64) {
-        let text = &mut self.text;
-        text.extend([&self.family, suffix]);
+    fn begin_series(&mut self, labels: Labels<'_>) {
+        self.labels.clear();
+        for &(name, value) in labels {
+            self.labels.push_str(name);
+            self.labels.push_str("=\"");
+            push_escaped(&mut self.labels, value);
+            self.labels.push_str("\",");
+        }
+    }
+
+    /// `bound` is a bucket's upper bound.
+    fn line(&mut self, suffix: &str, bound: Option<f64>, value: f64) {
+        let Self { text, family, labels } = self;
+        text.extend([family.as_str(), suffix]);
         if let Some(bound) = bound {
-            text.extend(["{", labels, "le=\""]);
+            text.extend(["{", labels.as_str(), "le=\""]);
             push_number(text, bound);
             text.push_str("\"}");
         } else if let Some(labels) = labels.strip_suffix(',') {
@@ -132,19 +147,14 @@ impl Page {
     }
 }
 
-/// Each label is followed by a comma.
-fn label_list(labels: Labels<'_>) -> String {
-    let mut list = String::with_capacity(labels.iter().map(|(name, value)| name.len() + value.len() + 4).sum());
-    for &(name, value) in labels {
-        list.extend([name, "=\""]);
-        if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
-            list.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
-        } else {
-            list.push_str(value);
-        }
-        list.push_str("\",");
+fn push_escaped(text: &mut String, value: &str) {
+    // Without an early exit, the test is vectorized.
+    let needs_escapes = value.bytes().fold(false, |found, byte| found | matches!(byte, b'\\' | b'"' | b'\n'));
+    if needs_escapes {
+        text.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+    } else {
+        text.push_str(value);
     }
-    list
 }
 
 fn push_number(text: &mut String, number: f64) {
@@ -153,6 +163,9 @@ fn push_number(text: &mut String, number: f64) {
         text.push('0');
     } else if number == f64::INFINITY {
         text.push_str("+Inf");
+    } else if number.fract() == 0.0 && number.abs() < EXACT_MAX {
+        // An integer gives the same text, much sooner.
+        let _ = write!(text, "{}", number as i64);
     } else {
         // Writing to a string cannot fail.
         let _ = write!(text, "{number}");
