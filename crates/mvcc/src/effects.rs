@@ -111,6 +111,10 @@ impl<'a> Effects<'a> {
 
     /// Makes space for this many more key changes at once, because growing would copy those before.
     pub(crate) fn reserve(&mut self, changes: usize) {
+        if changes <= 1 {
+            return;
+        }
+
         let changes = changes.min(self.bytes_left / DELETE_FRAME_BYTES);
         // A writer's record may precede them, and a revoke follow.
         self.mutations.reserve(changes + 2);

@@ -4,6 +4,8 @@ use bytes::{Bytes, BytesMut};
 
 /// A key keeps its whole buffer alive.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
+/// A longer key could leave much of a buffer unused.
+const SHARED_KEY_BYTES_MAX: usize = BUFFER_BYTES_MAX / 16;
 
 /// Each buffer is twice as large as the last, so a few keys take little memory.
 #[derive(Debug, Default)]
@@ -16,6 +18,10 @@ impl KeyCopier {
     /// Copies the key that consists of these parts.
     pub(crate) fn copy(&mut self, parts: &[&[u8]]) -> Bytes {
         let length = parts.iter().map(|part| part.len()).sum();
+        if length > SHARED_KEY_BYTES_MAX {
+            return parts.concat().into();
+        }
+
         if self.buffer.capacity() < length {
             self.last_capacity = (2 * self.last_capacity).min(BUFFER_BYTES_MAX).max(length);
             self.buffer = BytesMut::with_capacity(self.last_capacity);
@@ -42,5 +48,14 @@ mod tests {
         assert!(keys.iter().zip(0_u64..).all(|(key, number)| key[..4] == *b"key/" && key[4..] == number.to_be_bytes()));
         let buffers = keys.chunk_by(|key, next| key.as_ptr_range().end == next.as_ptr()).count();
         assert!(buffers < 20, "{buffers}");
+    }
+
+    #[test]
+    fn long_keys_leave_no_space_unused() {
+        let mut copier = KeyCopier::default();
+        for _ in 0..3 {
+            assert_eq!(copier.copy(&[&[7; BUFFER_BYTES_MAX / 2], b"a"]).len(), BUFFER_BYTES_MAX / 2 + 1);
+            assert_eq!(copier.buffer.capacity(), 0);
+        }
     }
 }

@@ -116,6 +116,10 @@ impl Store {
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
         let mut keys: Vec<&[u8]> = in_flight.iter().copied().filter(is_attached).collect();
+        if keys.is_empty() {
+            return settled.collect();
+        }
+
         keys.extend(settled);
         keys.sort();
         keys.into_iter().collect()
