@@ -169,8 +169,10 @@ pub(super) fn assemble(kind: Kind, mut header: FileHeader, body: &Body) -> Encod
     };
 
     if body.bytes.len() > COMPRESS_ABOVE_BYTES
-        && let Some(compressed) = compress(&body.bytes, zstd_level(kind), begin(Compression::Zstd))
+        && let Some(mut compressed) = compress(&body.bytes, zstd_level(kind), begin(Compression::Zstd))
     {
+        // The file may wait long for its upload, and has the capacity for an incompressible body.
+        compressed.shrink_to(compressed.len() + CRC_BYTES);
         return with_checksum(compressed);
     }
 
