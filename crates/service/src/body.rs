@@ -34,14 +34,16 @@ impl Body {
         Self::Whole(framed(message))
     }
 
-    /// Encodes `head` with one more bytes field, whose `content` is not copied.
-    pub(crate) fn ending_in(head: &impl Message, field: u8, content: Bytes) -> Self {
-        let length = head.encoded_len() + field_len(content.len());
-        let mut before = BytesMut::with_capacity(PREFIX_BYTES + length - content.len());
+    /// Encodes the fields of `head`, a bytes field whose `content` is not copied, and the fields of `tail`.
+    pub(crate) fn around<M: Message>(head: &M, field: u8, content: Bytes, tail: &M) -> Self {
+        let length = head.encoded_len() + field_len(content.len()) + tail.encoded_len();
+        let mut before = Vec::new();
         put_prefix(&mut before, length);
         head.encode_raw(&mut before);
         put_length(field, content.len(), &mut before);
-        Self::long([before.freeze(), content].into_iter(), PREFIX_BYTES + length, Reservation::default())
+
+        let pieces = [before.into(), content, tail.encode_to_vec().into()];
+        Self::long(pieces.into_iter(), PREFIX_BYTES + length, Reservation::default())
     }
 
     /// A message of `length` bytes, prefix included, whose memory is covered by `reservation`.

@@ -9,6 +9,7 @@ use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use crate::stream::{Requests, Responses};
 use crate::{Service, migration};
+use bytes::Bytes;
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use netsy_etcd_files::{EtcdSnapshot, KeyHistory, Outline};
 use netsy_localdb::KeyChange;
@@ -142,11 +143,30 @@ impl Write for Blobs {
         let blob = std::mem::replace(&mut self.buffer, Vec::with_capacity(BLOB_BYTES));
         self.hash.update(&blob);
         self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
-        let remaining_bytes = self.remaining_bytes;
-        let version = self.version.to_owned();
-        let head = SnapshotResponse { remaining_bytes, version, ..SnapshotResponse::default() };
-        self.blobs
-            .blocking_send(Body::ending_in(&head, BLOB_FIELD, blob.into()))
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let response = response(self.remaining_bytes, blob.into(), self.version);
+        self.blobs.blocking_send(response).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+fn response(remaining_bytes: u64, blob: Bytes, version: &str) -> Body {
+    let head = SnapshotResponse { remaining_bytes, ..SnapshotResponse::default() };
+    let tail = SnapshotResponse { version: version.to_owned(), ..SnapshotResponse::default() };
+    Body::around(&head, BLOB_FIELD, blob, &tail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::body::framed;
+
+    #[test]
+    fn a_response_has_the_bytes_that_prost_writes() {
+        for (remaining_bytes, blob_bytes) in [(0, 32), (1 << 40, BLOB_BYTES)] {
+            let blob = Bytes::from(vec![7; blob_bytes]);
+            let Body::Pieces(long) = response(remaining_bytes, blob.clone(), "3.6.0") else { panic!("it was copied") };
+            let expected = framed(&SnapshotResponse { header: None, remaining_bytes, blob, version: "3.6.0".into() });
+            assert_eq!(long.length, expected.len());
+            assert!(long.pieces.flatten().eq(expected));
+        }
     }
 }
