@@ -4,6 +4,7 @@
 //! itself.
 
 use super::bucket_digest::BucketDigest;
+use super::last_scan::AGE_MAX;
 use super::pace::pause_after;
 use crate::error::{LogStopped, TaskError};
 use crate::integrity::Integrity;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 /// The interval starts short, because the database may have changed while the node was down, and then doubles.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
+const _: () = assert!(AGE_MAX.as_nanos() <= INTERVAL_MIN.as_nanos());
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Until a comparison confirms the digest, the next one comes this soon, however large the database is.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);

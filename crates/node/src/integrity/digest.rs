@@ -5,7 +5,8 @@ use crate::host::blocking;
 use crate::integrity::Integrity;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
 use netsy_api::peer::{DigestRequest, DigestResponse, NotRun};
-use netsy_localdb::{DigestPoint, StableScan};
+use netsy_localdb::DigestPoint;
+use netsy_mvcc::Store;
 use netsy_peer::{ForwardReply, ForwardRequest};
 use netsy_runtime::low_priority::{throttled, yield_point};
 use prost::Message;
@@ -26,15 +27,30 @@ impl Integrity {
         };
         tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
 
-        let (state, scan) = {
+        let state = {
+            let store = self.state.store.read();
+            has_rows_of(&store, point).then(|| store.generation())?
+        };
+        let digest = self.results.last_scan.share((state, point), self.scan_digest(point)).await;
+        digest.filter(|_| !self.state.store.is_replaced(state))
+    }
+
+    async fn scan_digest(&self, point: DigestPoint) -> Option<u64> {
+        let scan = {
             let _no_deletions = self.local.deletions.lock().await;
             let store = self.state.store.read();
-            let begin = || (store.generation(), self.local.readers.begin_stable_scan(store.next_position()));
-            (store.compact_revision() <= point.compact_revision && store.has_records_at(point.index)).then(begin)?
+            has_rows_of(&store, point).then(|| self.local.readers.begin_stable_scan(store.next_position()))?
         };
 
-        let digest = self.results.last_scan.share((state, point), scan_digest(scan, point)).await;
-        digest.filter(|_| !self.state.store.is_replaced(state))
+        // The scan ends early if this future is dropped.
+        let wanted = Arc::new(());
+        let still_wanted = Arc::downgrade(&wanted);
+        let proceed = move || {
+            yield_point();
+            still_wanted.strong_count() > 0
+        };
+        let scanned = blocking(move || throttled(|| scan.state_digest(point, proceed))).await.ok()?;
+        scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?
     }
 
     /// Responds to another node's request.
@@ -86,15 +102,7 @@ impl Integrity {
     }
 }
 
-async fn scan_digest(scan: StableScan, point: DigestPoint) -> Option<u64> {
-    // The scan ends early if this future is dropped.
-    let wanted = Arc::new(());
-    let still_wanted = Arc::downgrade(&wanted);
-    let proceed = move || {
-        yield_point();
-        still_wanted.strong_count() > 0
-    };
-
-    let scanned = blocking(move || throttled(|| scan.state_digest(point, proceed))).await.ok()?;
-    scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?
+/// Whether no row that the digest at `point` needs can have been deleted.
+fn has_rows_of(store: &Store, point: DigestPoint) -> bool {
+    store.compact_revision() <= point.compact_revision && store.has_records_at(point.index)
 }

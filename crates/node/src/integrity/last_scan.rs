@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-/// Far below the interval of routine comparisons, so that each of those rests on a new scan.
-const AGE_MAX: Duration = Duration::from_secs(10);
+/// At most the shortest pause between a node's comparisons, so that no scan confirms its digest twice.
+pub(super) const AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The digest, and when its scan ended.
 type Outcome = OnceCell<(u64, Instant)>;
