@@ -10,11 +10,11 @@ use crate::outbox::Outbox;
 use bytes::{Bytes, BytesMut};
 use futures::future::poll_fn;
 use h2::client::ResponseFuture;
+use netsy_api::fields::{field_len, put_length};
 use netsy_api::log::Entry;
 use netsy_api::peer::{Append, PrimaryFrame, ReplicaFrame};
 use netsy_api::{file, peer};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -27,9 +27,9 @@ pub type ReplicaStream = FrameStream<PrimaryFrame, ReplicaFrame>;
 pub type PrimaryStream = FrameStream<ReplicaFrame, PrimaryFrame>;
 
 /// The field number of `entries` in [`Append`].
-const ENTRIES_FIELD: u32 = 15;
+const ENTRIES_FIELD: u8 = 15;
 /// The field number of `append` in [`PrimaryFrame`].
-const APPEND_FIELD: u32 = 4;
+const APPEND_FIELD: u8 = 4;
 
 /// The two halves of one stream.
 pub struct FrameStream<Out, In> {
@@ -116,9 +116,8 @@ fn append_head(head: &Append, entries_bytes: usize) -> BytesMut {
     debug_assert!(head.entries.is_empty(), "entries stand behind the head");
     let head_bytes = head.encoded_len();
     let length = head_bytes + entries_bytes;
-    let mut out = BytesMut::with_capacity(key_len(APPEND_FIELD) + encoded_len_varint(length as u64) + head_bytes);
-    encode_key(APPEND_FIELD, WireType::LengthDelimited, &mut out);
-    encode_varint(length as u64, &mut out);
+    let mut out = BytesMut::with_capacity(field_len(length) - entries_bytes);
+    put_length(APPEND_FIELD, length, &mut out);
     head.encode_raw(&mut out);
     out
 }
@@ -133,11 +132,9 @@ impl EncodedEntries {
         let messages: Vec<_> =
             entries.into_iter().map(file::Entry::from).map(|message| (message.encoded_len(), message)).collect();
         // A buffer that grows would copy the values again.
-        let field_len = |length: usize| key_len(ENTRIES_FIELD) + encoded_len_varint(length as u64) + length;
         let mut out = BytesMut::with_capacity(messages.iter().map(|(length, _)| field_len(*length)).sum());
         for (length, message) in messages {
-            encode_key(ENTRIES_FIELD, WireType::LengthDelimited, &mut out);
-            encode_varint(length as u64, &mut out);
+            put_length(ENTRIES_FIELD, length, &mut out);
             message.encode_raw(&mut out);
         }
         Self(out.freeze())
@@ -147,8 +144,7 @@ impl EncodedEntries {
     pub fn from_encoded<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut out = BytesMut::new();
         for entry in entries {
-            encode_key(ENTRIES_FIELD, WireType::LengthDelimited, &mut out);
-            encode_varint(entry.len() as u64, &mut out);
+            put_length(ENTRIES_FIELD, entry.len(), &mut out);
             out.extend_from_slice(entry);
         }
         Self(out.freeze())
