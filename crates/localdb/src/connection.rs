@@ -108,7 +108,7 @@ pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<()
             if role == Role::Reader {
                 set(conn, path, "query_only", "ON", Some("1"))?;
                 let file = file(conn, ffi::SQLITE_FCNTL_FILE_POINTER).map_err(|e| Error::sqlite(path, "opening", e))?;
-                // SAFETY: the connection is new, and never writes.
+                // SAFETY: the connection is new, and only reads until it closes.
                 unsafe { crate::read_ahead::install(file) };
             }
             keep_wal(conn, path)?;

@@ -50,7 +50,7 @@ impl Scan {
 /// Makes a connection read ahead in its database `file`.
 ///
 /// # Safety
-/// As [`file_layer::install`]. The connection must never write.
+/// As [`file_layer::install`]. The connection must not read the file after it has written to it.
 pub(crate) unsafe fn install(file: *mut ffi::sqlite3_file) {
     // SAFETY: guaranteed by the caller.
     unsafe {
