@@ -32,7 +32,7 @@ impl Integrity {
             has_rows_of(&store, point).then(|| store.generation())?
         };
         let digest = self.results.last_scan.share((state, point), self.scan_digest(point)).await;
-        digest.filter(|_| !self.state.store.is_replaced(state))
+        if self.state.store.is_replaced(state) { None } else { digest }
     }
 
     async fn scan_digest(&self, point: DigestPoint) -> Option<u64> {
