@@ -8,6 +8,7 @@ pub mod destination;
 pub mod fields;
 pub mod hash;
 pub mod ids;
+pub mod key_value;
 pub mod log;
 pub mod log_wire;
 mod migration;

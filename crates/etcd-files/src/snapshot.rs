@@ -3,8 +3,8 @@
 use crate::bolt::{FilePlan, TreePlan};
 use crate::schema::{StoredLease, StoredRole, StoredUser, revision_key};
 use netsy_api::authpb::UserAddOptions;
-use netsy_api::fields::{put_bytes, put_length, put_number};
 use netsy_api::ids::{LeaseId, LogIndex, Revision, Term};
+use netsy_api::key_value::KeyValueFields;
 use netsy_localdb::{KeyChange, RowMutation};
 use netsy_mvcc::auth::AuthState;
 use prost::Message;
@@ -13,13 +13,6 @@ use std::io::{self, Write};
 
 /// The bucket of the keys' history.
 const KEYS: &str = "key";
-/// The field numbers of `KeyValue`.
-const KEY_FIELD: u8 = 1;
-const CREATE_REVISION_FIELD: u8 = 2;
-const MOD_REVISION_FIELD: u8 = 3;
-const VERSION_FIELD: u8 = 4;
-const VALUE_FIELD: u8 = 5;
-const LEASE_FIELD: u8 = 6;
 
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -97,7 +90,7 @@ impl<H: KeyHistory> EtcdSnapshot<H> {
 struct Item {
     /// A tombstone's ends with `t`.
     key: Vec<u8>,
-    /// The fields of the `KeyValue` before and after the bytes of its value. They are in order, because etcd hashes them.
+    /// The fields of the `KeyValue` before and after the bytes of its value.
     head: Vec<u8>,
     tail: Vec<u8>,
 }
@@ -110,26 +103,24 @@ impl Item {
         }
         self.key.extend(revision_key(change.revision, change.sub));
 
-        let mut value_length = 0;
-        match change.what {
-            RowMutation::Put { key, create_revision, version, lease, value_bytes, .. } => {
-                value_length = value_bytes as usize;
-                put_bytes(KEY_FIELD, key, &mut self.head);
-                put_number(CREATE_REVISION_FIELD, create_revision.0 as u64, &mut self.head);
-                put_number(MOD_REVISION_FIELD, change.revision.0 as u64, &mut self.head);
-                put_number(VERSION_FIELD, version as u64, &mut self.head);
-                if value_length > 0 {
-                    put_length(VALUE_FIELD, value_length, &mut self.head);
-                }
-                put_number(LEASE_FIELD, lease.0 as u64, &mut self.tail);
-            }
+        let fields = match change.what {
+            RowMutation::Put { key, create_revision, version, lease, value_bytes, .. } => KeyValueFields {
+                key,
+                create_revision,
+                mod_revision: change.revision,
+                version,
+                value_bytes: value_bytes as usize,
+                lease,
+            },
             RowMutation::Delete { key } => {
                 self.key.push(b't');
-                put_bytes(KEY_FIELD, key, &mut self.head);
+                KeyValueFields { key, ..KeyValueFields::default() }
             }
-            RowMutation::Other(_) => {}
-        }
-        self.head.len() + value_length + self.tail.len()
+            RowMutation::Other(_) => KeyValueFields::default(),
+        };
+        fields.put_head(&mut self.head);
+        fields.put_tail(&mut self.tail);
+        self.head.len() + fields.value_bytes + self.tail.len()
     }
 }
 

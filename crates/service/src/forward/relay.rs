@@ -14,6 +14,7 @@ use crate::status::{Code, Status};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use netsy_api::etcdserverpb::{CompactionRequest, ResponseHeader};
+use netsy_api::fields::put_length;
 use netsy_api::ids::{NodeId, Revision, Term};
 use netsy_node::Reservation;
 use netsy_node::trace::{self, Span};
@@ -26,7 +27,8 @@ use tokio::time::Instant;
 /// How long a response waits for this node to apply the write. A node that lags further, for example on a stalled disk,
 /// still reports the result.
 const CATCH_UP_MAX: Duration = Duration::from_secs(4);
-/// The tag of length-delimited field 1, which is the header in every response.
+/// The header of every response, and the byte with which it begins.
+const HEADER_FIELD: u8 = 1;
 const HEADER_TAG: u8 = 0x0a;
 
 pub(super) enum ForwardOutcome {
@@ -233,8 +235,7 @@ fn with_own_header(response: Bytes, member_id: u64, latest: Revision) -> Result<
     header.revision = header.revision.min(latest.0);
     let revision = (header.revision > 0).then_some(Revision(header.revision));
     let mut out = BytesMut::with_capacity(response.len() + 16);
-    out.put_u8(HEADER_TAG);
-    prost::encoding::encode_varint(header.encoded_len() as u64, &mut out);
+    put_length(HEADER_FIELD, header.encoded_len(), &mut out);
     header.encode_raw(&mut out);
     out.put(rest);
     Ok((out.freeze(), revision))

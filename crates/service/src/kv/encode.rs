@@ -9,7 +9,8 @@ use crate::body::{Body, put_prefix};
 use crate::status::{Code, Status};
 use bytes::{BufMut, Bytes, BytesMut};
 use netsy_api::etcdserverpb::{RangeResponse, ResponseHeader};
-use netsy_api::fields::{bytes_len, field_len, number_len, put_bytes, put_length, put_number};
+use netsy_api::fields::{field_len, put_length};
+use netsy_api::key_value::KeyValueFields;
 use netsy_mvcc::{KvRef, RangeResult, ValueRef};
 use netsy_node::Reservation;
 use prost::Message;
@@ -136,7 +137,7 @@ impl Iterator for Pieces {
 
     fn next(&mut self) -> Option<Bytes> {
         if let Some((value, kv)) = self.own.take() {
-            put_kv_tail(&kv, self.out.bytes());
+            fields_of(&kv).put_tail(self.out.bytes());
             return Some(value);
         }
 
@@ -163,7 +164,7 @@ impl Iterator for Pieces {
                 }
                 _ => out.put_slice(value_of(&kv)),
             }
-            put_kv_tail(&kv, out);
+            fields_of(&kv).put_tail(out);
         }
 
         if out.is_empty() {
@@ -181,39 +182,34 @@ fn value_of(kv: &KvRef) -> &[u8] {
     }
 }
 
+fn fields_of(kv: &KvRef) -> KeyValueFields<'_> {
+    KeyValueFields {
+        key: &kv.key,
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        value_bytes: value_of(kv).len(),
+        lease: kv.lease,
+    }
+}
+
 /// Length of the KeyValue message.
 pub(crate) fn kv_len(kv: &KvRef) -> usize {
-    bytes_len(&kv.key)
-        + number_len(kv.create_revision.0 as u64)
-        + number_len(kv.mod_revision.0 as u64)
-        + number_len(kv.version as u64)
-        + bytes_len(value_of(kv))
-        + number_len(kv.lease.0 as u64)
+    fields_of(kv).encoded_len()
 }
 
 /// Encodes the key-value as field number `field`.
 pub(crate) fn put_kv(field: u8, kv: &KvRef, out: &mut impl BufMut) {
     put_kv_head(field, kv, out);
     out.put_slice(value_of(kv));
-    put_kv_tail(kv, out);
+    fields_of(kv).put_tail(out);
 }
 
 /// Encodes the key-value as field number `field`, up to the start of the value's bytes.
 fn put_kv_head(field: u8, kv: &KvRef, out: &mut impl BufMut) {
-    put_length(field, kv_len(kv), out);
-    put_bytes(1, &kv.key, out);
-    put_number(2, kv.create_revision.0 as u64, out);
-    put_number(3, kv.mod_revision.0 as u64, out);
-    put_number(4, kv.version as u64, out);
-    let value = value_of(kv);
-    if !value.is_empty() {
-        put_length(5, value.len(), out);
-    }
-}
-
-/// Encodes the fields that follow the value.
-fn put_kv_tail(kv: &KvRef, out: &mut impl BufMut) {
-    put_number(6, kv.lease.0 as u64, out);
+    let fields = fields_of(kv);
+    put_length(field, fields.encoded_len(), out);
+    fields.put_head(out);
 }
 
 #[cfg(test)]

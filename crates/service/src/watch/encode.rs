@@ -7,22 +7,21 @@ use crate::kv::encode::{kv_len, put_kv};
 use crate::status::{Code, Status};
 use bytes::{BufMut, BytesMut};
 use netsy_api::etcdserverpb::{ResponseHeader, WatchResponse};
-use netsy_api::fields::field_len;
+use netsy_api::fields::{field_len, number_len, put_length, put_number};
 use netsy_api::ids::{Revision, Term};
 use netsy_api::mvccpb::event::EventType;
 use netsy_mvcc::{Event, EventKind};
 use netsy_node::watch::{Encoded, RevisionEvents, Selection};
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
 use std::ops::{Range, RangeInclusive};
 
-/// Field numbers and wire types of WatchResponse, as tag bytes.
-const HEADER_TAG: u8 = 0x0a;
-const WATCH_ID_TAG: u8 = 0x10;
-const FRAGMENT_TAG: u8 = 0x38;
-const EVENTS_TAG: u8 = 0x5a;
+/// The fields of WatchResponse.
+const HEADER_FIELD: u8 = 1;
+const WATCH_ID_FIELD: u8 = 2;
+const FRAGMENT_FIELD: u8 = 7;
+const EVENTS_FIELD: u8 = 11;
 /// The fields of Event.
-const TYPE_TAG: u8 = 0x08;
+const TYPE_FIELD: u8 = 1;
 const KV_FIELD: u8 = 2;
 const PREV_KV_FIELD: u8 = 3;
 /// The largest message that gRPC peers accept.
@@ -155,8 +154,7 @@ impl Encoder {
         out: &mut FramesWriter,
     ) -> Result<(), Status> {
         let header = self.header(revision);
-        let id_length = if watch_id == 0 { 0 } else { 1 + encoded_len_varint(watch_id as u64) };
-        let length = header.len() + id_length + if fragment { 2 } else { 0 } + events_length;
+        let length = header.len() + number_len(watch_id as u64) + number_len(fragment.into()) + events_length;
         if length > MESSAGE_BYTES_MAX {
             return Err(Status::new(
                 Code::ResourceExhausted,
@@ -171,13 +169,8 @@ impl Encoder {
         let buffer = &mut out.buffer;
         put_prefix(buffer, length);
         buffer.put_slice(header);
-        if watch_id != 0 {
-            buffer.put_u8(WATCH_ID_TAG);
-            encode_varint(watch_id as u64, buffer);
-        }
-        if fragment {
-            buffer.put_slice(&[FRAGMENT_TAG, 1]);
-        }
+        put_number(WATCH_ID_FIELD, watch_id as u64, buffer);
+        put_number(FRAGMENT_FIELD, fragment.into(), buffer);
         runs.for_each(|run| out.share(&run.encoded.bytes, run.span()));
         Ok(())
     }
@@ -186,8 +179,7 @@ impl Encoder {
         if self.header_revision != Some(revision) {
             let header = ResponseHeader { revision: revision.0, ..self.ids };
             self.header.clear();
-            self.header.push(HEADER_TAG);
-            encode_varint(header.encoded_len() as u64, &mut self.header);
+            put_length(HEADER_FIELD, header.encoded_len(), &mut self.header);
             header.encode_raw(&mut self.header);
             self.header_revision = Some(revision);
         }
@@ -202,9 +194,8 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
     let mut encoded = Encoded::default();
     encoded.ends.reserve(events.len());
     for event in events {
-        bytes.put_u8(EVENTS_TAG);
-        encode_varint(event_len(event, with_prev) as u64, &mut bytes);
-        bytes.put_slice(type_field(event.kind));
+        put_length(EVENTS_FIELD, event_len(event, with_prev), &mut bytes);
+        put_number(TYPE_FIELD, event_type(event.kind), &mut bytes);
         put_kv(KV_FIELD, &event.kv, &mut bytes);
         if with_prev && let Some(prev) = &event.prev {
             put_kv(PREV_KV_FIELD, prev, &mut bytes);
@@ -217,13 +208,13 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
 /// Length of the Event message.
 fn event_len(event: &Event, with_prev: bool) -> usize {
     let prev = if with_prev { event.prev.as_ref() } else { None };
-    type_field(event.kind).len() + field_len(kv_len(&event.kv)) + prev.map_or(0, |prev| field_len(kv_len(prev)))
+    let prev_length = prev.map_or(0, |prev| field_len(kv_len(prev)));
+    number_len(event_type(event.kind)) + field_len(kv_len(&event.kv)) + prev_length
 }
 
-/// A put is the default, which is left out.
-fn type_field(kind: EventKind) -> &'static [u8] {
+fn event_type(kind: EventKind) -> u64 {
     match kind {
-        EventKind::Put => &[],
-        EventKind::Delete => &[TYPE_TAG, EventType::Delete as u8],
+        EventKind::Put => EventType::Put as u64,
+        EventKind::Delete => EventType::Delete as u64,
     }
 }
