@@ -206,28 +206,13 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
+    use crate::file_layer::tests::{change_real_methods, change_real_methods_of};
     use crate::{Error, LocalDb, OpenOptions};
     use std::sync::OnceLock;
     use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
     use std::time::{Duration, Instant};
-
-    /// Overrides the methods underneath the buffer, for this connection only.
-    pub(crate) fn change_real_methods(conn: &Connection, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
-        change_real_methods_of(conn, ffi::SQLITE_FCNTL_FILE_POINTER, change);
-    }
-
-    fn change_real_methods_of(conn: &Connection, which: c_int, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
-        let file = connection::file(conn, which).expect("the file");
-        // SAFETY: the file has our methods, and nothing else uses `conn` during the call. The new methods are leaked.
-        unsafe {
-            let layer = file_layer::layer::<()>(file);
-            let mut methods = *(*layer).original;
-            change(&mut methods);
-            (*layer).original = Box::leak(Box::new(methods));
-        }
-    }
 
     static BELOW: OnceLock<ffi::sqlite3_io_methods> = OnceLock::new();
     static WRITES: AtomicUsize = AtomicUsize::new(0);

@@ -292,12 +292,9 @@ pub(crate) mod tests {
 
     /// Overrides I/O methods of the database file, for this connection only.
     pub(crate) fn change_methods(conn: &Connection, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
-        let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
-        // SAFETY: the handle is open, and this operation stores one pointer, to a file that stays open as long as the
-        // connection. Nothing else uses the connection during the call. The new method table is a modified copy of the
-        // old one, and is leaked.
+        let file = file(conn, ffi::SQLITE_FCNTL_FILE_POINTER).expect("the file");
+        // SAFETY: the file is open, and nothing else uses the connection during the call. The new methods are leaked.
         unsafe {
-            assert_eq!(file_control(conn, ffi::SQLITE_FCNTL_FILE_POINTER, Some(&mut file)), ffi::SQLITE_OK);
             let mut methods = *(*file).pMethods;
             change(&mut methods);
             (*file).pMethods = Box::leak(Box::new(methods));

@@ -237,9 +237,7 @@ mod tests {
             let conn = connection::open(&directory.path().join("db"), None, Role::Writer).expect("open");
             conn.execute_batch("CREATE TABLE t (x)").expect("commit");
             let (cannot_sync, _writer) = io::pipe().expect("pipe");
-            let mut wal: *mut ffi::sqlite3_file = ptr::null_mut();
-            let code = connection::file_control(&conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER, Some(&mut wal));
-            assert_eq!(code, ffi::SQLITE_OK);
+            let wal = connection::file(&conn, ffi::SQLITE_FCNTL_JOURNAL_POINTER).expect("the WAL");
             let offset = SYSTEM.get().expect("registered").extension_offset;
             // SAFETY: the VFS opened the file, and the connection is idle.
             unsafe { (*wal.byte_add(offset).cast::<Extension>()).fd = cannot_sync.as_raw_fd() };

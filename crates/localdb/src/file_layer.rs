@@ -72,3 +72,29 @@ pub(crate) unsafe extern "C" fn close<State>(file: *mut ffi::sqlite3_file) -> c_
         }
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use rusqlite::Connection;
+
+    /// Overrides the methods underneath the layer of the database file, for this connection only.
+    pub(crate) fn change_real_methods(conn: &Connection, change: impl FnOnce(&mut ffi::sqlite3_io_methods)) {
+        change_real_methods_of(conn, ffi::SQLITE_FCNTL_FILE_POINTER, change);
+    }
+
+    pub(crate) fn change_real_methods_of(
+        conn: &Connection,
+        which: c_int,
+        change: impl FnOnce(&mut ffi::sqlite3_io_methods),
+    ) {
+        let file = crate::connection::file(conn, which).expect("the file");
+        // SAFETY: the file has a layer, and nothing else uses `conn` during the call. The new methods are leaked.
+        unsafe {
+            let layer = layer::<()>(file);
+            let mut methods = *(*layer).original;
+            change(&mut methods);
+            (*layer).original = Box::leak(Box::new(methods));
+        }
+    }
+}

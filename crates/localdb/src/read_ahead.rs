@@ -128,6 +128,7 @@ unsafe extern "C" fn lock_wal(file: *mut ffi::sqlite3_file, first: c_int, count:
 mod tests {
     use super::*;
     use crate::connection::{self, Role};
+    use crate::file_layer::tests::change_real_methods;
     use rusqlite::Connection;
     use std::cell::{Cell, RefCell};
 
@@ -162,14 +163,10 @@ mod tests {
         writer.execute_batch(&fill).expect("filled");
 
         let reader = connection::open(&path, None, Role::Reader).expect("a reader");
-        let file = connection::file(&reader, ffi::SQLITE_FCNTL_FILE_POINTER).expect("the file");
-        // SAFETY: the file has the layer, and nothing else uses it. The new methods are leaked.
-        unsafe {
-            let layer = file_layer::layer::<Scan>(file);
-            BELOW.set(Some(*(*layer).original));
-            (*layer).original =
-                Box::leak(Box::new(ffi::sqlite3_io_methods { xRead: Some(recorded), ..*(*layer).original }));
-        }
+        change_real_methods(&reader, |methods| {
+            BELOW.set(Some(*methods));
+            methods.xRead = Some(recorded);
+        });
         (writer, reader)
     }
 

@@ -135,7 +135,8 @@ impl Readers {
     pub fn batch_after(&self, after: Position, rows_max: usize, bytes_max: usize) -> Result<RowBatch, Error> {
         self.collect_after(
             after,
-            || RowBatch::preallocated(bytes_max),
+            // The last row takes the batch beyond `bytes_max`.
+            || RowBatch::preallocated(bytes_max.saturating_mul(2)),
             |batch, row| {
                 batch.push(row);
                 batch.len() < rows_max && batch.bytes() < bytes_max

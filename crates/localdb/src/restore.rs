@@ -345,8 +345,8 @@ mod tests {
     #![allow(unsafe_code, reason = "injects faults into SQLite")]
 
     use super::*;
-    use crate::coalesced_writes::tests::change_real_methods;
     use crate::connection::tests::change_methods;
+    use crate::file_layer::tests::change_real_methods;
     use crate::{Batch, LocalDb, OpenOptions};
     use netsy_api::ids::{Revision, Term, UnixMillis};
     use netsy_api::log::Mutation;

@@ -4,7 +4,7 @@ use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::{Mutation, RowMutation};
 use std::ops::Range;
 
-const PREALLOCATED_BYTES_MAX: usize = 256 << 10;
+const PREALLOCATED_BYTES_MAX: usize = 512 << 10;
 
 /// A borrowed row, with or without its value.
 pub type RowMeta<'a> = netsy_api::log::RowMeta<RowMutation<'a>>;
@@ -37,10 +37,10 @@ enum Stored {
 }
 
 impl RowBatch {
-    /// A batch that is full with the row that takes it to `bytes_max`. Growing would copy the rows before that.
-    pub(crate) fn preallocated(bytes_max: usize) -> Self {
+    /// A batch with capacity for `bytes` of keys and values, up to a limit. Growing would copy them.
+    pub(crate) fn preallocated(bytes: usize) -> Self {
         Self {
-            buffer: Vec::with_capacity(2 * bytes_max.min(PREALLOCATED_BYTES_MAX)),
+            buffer: Vec::with_capacity(bytes.min(PREALLOCATED_BYTES_MAX)),
             rows: Vec::with_capacity(1 << 10),
             record_bytes: 0,
         }

@@ -19,7 +19,7 @@ const BATCH_ROWS_MAX: usize = 1_024;
 /// A batch is full once its keys and values reach this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// What the keys of a batch rarely exceed.
-const KEY_BYTES_USUAL: usize = 32 << 10;
+const KEY_BYTES_USUAL: usize = 64 << 10;
 /// The capacity of each channel.
 const BATCHES_WAITING_MAX: usize = 16;
 
