@@ -142,7 +142,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Contr
             }
         }
         Mutation::Delete { key } => {
-            let before = effects.store.head_version(key).copied();
+            let before = effects.live_version(key);
             if before.is_none() && !effects.store.is_copying() {
                 return Err(Contradiction::DeleteOfUnknownKey);
             }

@@ -195,9 +195,14 @@ impl<'a> Effects<'a> {
         Ok((create, times))
     }
 
+    /// The version of a key that is about to be deleted. The index then finds the key again without a search.
+    pub(crate) fn live_version(&mut self, key: &[u8]) -> Option<Version> {
+        self.store.index.newest_mut(key).copied().filter(Version::is_live)
+    }
+
     /// Deletes a key. Returns false if it does not exist.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<bool, Error> {
-        let Some(before) = self.store.index.newest_mut(&key).copied().filter(Version::is_live) else {
+        let Some(before) = self.live_version(&key) else {
             return Ok(false);
         };
         self.tombstone(key, Some(before)).map(|()| true)
