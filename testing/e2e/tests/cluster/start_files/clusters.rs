@@ -82,19 +82,19 @@ impl Cluster {
             ]);
         }
 
-        table.key_pairs(&["server"], &ca, Some("netsy://e2e/peer/n3"), Fails);
-        table.key_pairs(&["client"], &ca, Some("netsy://e2e/peer/n3"), Fails);
+        table.key_pairs(&["server"], &ca, Some("netsy://e2e/peer/n3"));
+        table.key_pairs(&["client"], &ca, Some("netsy://e2e/peer/n3"));
         servers[2].options_mut().extra_args.extend([
             format!("--config={}", table.file("cluster.jsonc", &settings)),
             format!("--auth-token={}", auth_token(&mut table)),
-            format!("--tls-ca-cert={}", table.authority("ca.crt", &ca, Fails, Fails)),
+            format!("--tls-ca-cert={}", table.authority("ca.crt", &ca, Fails)),
             format!("--tls-server-cert={}", table.path("server.crt")),
             format!("--tls-server-key={}", table.path("server.key")),
             format!("--tls-client-cert={}", table.path("client.crt")),
             format!("--tls-client-key={}", table.path("client.key")),
             "--tls-plain-certs".to_owned(),
             // Only clients without an identity depend on this CA.
-            format!("--tls-plain-certs-ca={}", table.authority("plain-ca.crt", &ca, Succeeds, Succeeds)),
+            format!("--tls-plain-certs-ca={}", table.authority("plain-ca.crt", &ca, Succeeds)),
         ]);
         table.rewritten("cluster.jsonc", "names another cluster", Fails, settings.replace("\"e2e\"", "\"other\""));
         table.rewritten("cluster.jsonc", "names another bucket", LeavesItsData, settings.replace("/bucket", "/other"));
@@ -155,11 +155,11 @@ fn server(name: &str) -> Server {
 
 /// etcd's configuration file for the `last` member.
 fn etcd_settings(table: &mut Table, ca: &Ca, last: &Server, peer_url: &str, initial_cluster: &str) -> String {
-    // A member cannot know which CA its clients use.
-    table.key_pairs(&["client"], ca, None, Succeeds);
-    let client_ca = table.authority("client-ca.crt", ca, Fails, Succeeds);
-    table.key_pairs(&["peer", "outgoing"], ca, None, Fails);
-    let peer_ca = table.authority("peer-ca.crt", ca, Fails, Fails);
+    // The clients have the member's own CA, so a change of either file alone locks them out.
+    table.key_pairs(&["client"], ca, None);
+    let client_ca = table.authority("client-ca.crt", ca, Fails);
+    table.key_pairs(&["peer", "outgoing"], ca, None);
+    let peer_ca = table.authority("peer-ca.crt", ca, Fails);
 
     let lines = [
         "name: n3".to_owned(),

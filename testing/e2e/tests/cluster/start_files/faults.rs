@@ -120,15 +120,15 @@ impl Table {
     }
 
     /// A file that trusts `ca`.
-    pub fn authority(&mut self, name: &str, ca: &Ca, if_expired: Restart, if_foreign: Restart) -> String {
-        self.rewritten(name, "is expired", if_expired, ca.expired_cert());
-        self.rewritten(name, "is another CA", if_foreign, std::fs::read(Ca::new().cert()).unwrap());
+    pub fn authority(&mut self, name: &str, ca: &Ca, if_untrusted: Restart) -> String {
+        self.rewritten(name, "is expired", if_untrusted, ca.expired_cert());
+        self.rewritten(name, "is another CA", if_untrusted, std::fs::read(Ca::new().cert()).unwrap());
         self.file(name, std::fs::read(ca.cert()).unwrap())
     }
 
     /// `STEM.crt` and `STEM.key` for each of the `stems`, with the `identity` if there is one. They expire or change their
     /// CA together, because a connection in one direction is enough for two peers.
-    pub fn key_pairs(&mut self, stems: &[&str], ca: &Ca, identity: Option<&str>, if_foreign: Restart) {
+    pub fn key_pairs(&mut self, stems: &[&str], ca: &Ca, identity: Option<&str>) {
         let issue = |ca: &Ca, year: i32| {
             let (cert, key) = ca.issue_with("last", year, identity);
             let mut files = vec![];
@@ -143,11 +143,11 @@ impl Table {
         }
 
         let name = format!("{}.crt", stems[0]);
-        let expired = ("is expired", Restart::Fails, issue(ca, 2020));
-        let foreign = ("is from another CA", if_foreign, issue(&Ca::new(), 4096));
-        for (fault, restart, files) in [expired, foreign] {
+        let expired = ("is expired", issue(ca, 2020));
+        let foreign = ("is from another CA", issue(&Ca::new(), 4096));
+        for (fault, files) in [expired, foreign] {
             let changes = files.into_iter().map(|(name, contents)| (name, State::Holds(contents))).collect();
-            self.add(&name, fault, restart, changes);
+            self.add(&name, fault, Restart::Fails, changes);
         }
     }
 }
