@@ -1,10 +1,10 @@
 //! etcd's disaster runbook: `etcdutl snapshot restore` on every member, then start them.
 
 use super::*;
-use crate::cluster::etcd_mode::members::{printed_after, printed_command, set_store};
+use crate::cluster::etcd_mode::members::{printed_after, set_store};
 use netsy_api::etcdserverpb::alarm_request::AlarmAction;
 use netsy_api::etcdserverpb::{AlarmRequest, AlarmType};
-use netsy_e2e::Kind;
+use netsy_e2e::{Kind, retry};
 use tempfile::NamedTempFile;
 
 /// Writes a value, and saves a snapshot with it.
@@ -248,7 +248,7 @@ async fn earlier_data_directories_are_told_the_way_back_from_each_restore() {
 }
 
 #[tokio::test]
-async fn a_data_directory_whose_bucket_was_overwritten_is_told_to_restore_itself() {
+async fn a_data_directory_whose_bucket_was_overwritten_continues_once_the_prefix_is_emptied() {
     let mut members = Members::new(1, "http", &[]);
     start(&mut members.servers, use_netsy).await;
     let (store, url) = (bucket(&members), members.storage().1);
@@ -265,13 +265,13 @@ async fn a_data_directory_whose_bucket_was_overwritten_is_told_to_restore_itself
     server.stop().await;
     std::fs::remove_dir_all(server.data_dir()).unwrap();
     std::fs::rename(&earlier, server.data_dir()).unwrap();
-    assert_refused(server, "if that bucket is gone").await;
+    assert_refused(server, "empty the prefix and start the members again").await;
 
-    let target = tempfile::tempdir().unwrap();
-    let refusal = server.log_since_start().replace("NEW_URL", &format!("file://{}", target.path().display()));
-    server.command(&printed_command(&refusal, "restore")).unwrap();
-    std::fs::remove_dir_all(server.data_dir()).unwrap();
-    set_store(server, target.path());
+    std::fs::remove_dir_all(&store).unwrap();
     server.start_again().await;
     assert_eq!(value(server), "current");
+
+    retry(120, async || server.command(&["status", "--check", "--endpoints", server.address()])).await;
+    let in_bucket = server.command(&["get", "key", "--at=latest", "--bucket", &url]).unwrap();
+    assert_eq!(in_bucket.trim(), "current");
 }

@@ -1,6 +1,7 @@
 //! The data directories of a stopped etcd cluster.
 
 use super::*;
+use crate::cluster::etcd_mode::members::recover_without_disks;
 
 async fn assert_etcd_exits(server: &mut Server) {
     use_etcd(server);
@@ -60,16 +61,18 @@ async fn a_single_member_is_imported_once_and_can_roll_back() {
     etcdctl(&servers[0], "put key netsy");
     servers[0].stop().await;
     // Neither a restart nor the loss of netsy's database imports the old data again.
-    for loses_database in [false, true] {
-        for entry in servers[0].data_dir().read_dir().unwrap().map(Result::unwrap) {
-            if loses_database && entry.file_type().unwrap().is_file() {
-                std::fs::remove_file(entry.path()).unwrap();
-            }
+    start(servers, use_netsy).await;
+    assert_eq!(value(&servers[0]), "netsy");
+    servers[0].stop().await;
+
+    for entry in servers[0].data_dir().read_dir().unwrap().map(Result::unwrap) {
+        if entry.file_type().unwrap().is_file() {
+            std::fs::remove_file(entry.path()).unwrap();
         }
-        start(servers, use_netsy).await;
-        assert_eq!(value(&servers[0]), "netsy");
-        servers[0].stop().await;
     }
+    recover_without_disks(servers).await;
+    assert_eq!(value(&servers[0]), "netsy");
+    servers[0].stop().await;
     assert_etcd_exits(&mut servers[0]).await;
 
     go_back(&servers[0]);
