@@ -81,7 +81,7 @@ outcome() {
 
 # Each of these prints one aspect of a store. `-w fields` is used because jq 1.6 rounds lease IDs.
 
-without() { grep -avE "^\"(ClusterID|MemberID|RaftTerm${1:+|$1})\" :"; }
+without() { grep -avE "^\"(ClusterID|MemberID|RaftTerm${1:+|$1}${is_bumped:+|Revision})\" :"; }
 
 keys() { ctl "$1" get --prefix '' -w fields | without; }
 
@@ -145,9 +145,14 @@ logins() {
 }
 
 # same_state STORE: compares the store with `old`.
-same_state() {
+same_state() { same_aspects "$1" keys revisions bounds events leases election users logins; }
+
+# As same_state, for a store that has bumped its revision and compacted its history.
+same_latest_state() { is_bumped=1 same_aspects "$1" keys leases election users logins; }
+
+same_aspects() {
   local aspect store
-  for aspect in keys revisions bounds events leases election users logins; do
+  for aspect in "${@:2}"; do
     for store in old "$1"; do
       "$aspect" "$store" >"$dir/$store.$aspect" || ! echo "cannot read the $aspect of $store" || return
     done

@@ -149,8 +149,14 @@ release_both() {
     ctl old put last released && ctl new put last released
 }
 
+# The member has kept its vote, so without its disk it waits for the command that its log prints.
 from_bucket() {
-  terminate new && "${server[0]}" verify "$dir/bucket" && ! grep -rqa root-password "$dir/new" && rm -r "$dir/new" && start new
+  local printed recover
+  terminate new && "${server[0]}" verify "$dir/bucket" && ! grep -rqa root-password "$dir/new" || return
+  rm -r "$dir/new" && launch new || return
+  printed="$(within 60 grep -m 1 -oE 'recover --lost new --confirm [^` ]+' "$dir/new.log")" || return
+  read -ra recover <<<"$printed"
+  "${server[0]}" "${recover[@]}" --endpoints="$(url new)" --user="$login" </dev/null && await_serving new
 }
 
 suite_live() {
@@ -174,8 +180,8 @@ suite_live() {
   check "$name: the gauges show that the migration is done" gauges_show 'done'
   check "$name: netsy expires leases by itself" release_both || return
   compare new "after the cutover"
-  check "$name: the bucket verifies, and netsy starts from it alone" from_bucket || return
-  compare new "from the bucket"
   check "$name: etcd $version starts from a snapshot of netsy" move_back || return
   compare back "back on etcd"
+  check "$name: the bucket verifies, and netsy starts from it alone" from_bucket || return
+  check "$name: from the bucket, keys, leases, the election, users and logins match" same_latest_state new
 }
