@@ -21,8 +21,8 @@ const SPARE_MIN: usize = 64;
 /// Caps the eightfold growth of a result vector, in elements. See `growth`.
 const GROWTH_MAX: usize = 32 << 10;
 
-/// Copying this many bytes of keys counts as scanning one key, so a transaction's scan limit also bounds its memory.
-/// At the default limit that is more than fits into a gRPC message.
+/// Copying this many bytes of keys counts as scanning one key, so the budget of a step and a transaction's scan limit
+/// also bound their memory. At the default limit that is more than fits into a gRPC message.
 const KEY_BYTES_PER_SCAN: usize = 256;
 
 /// The result of a range request.
@@ -166,8 +166,8 @@ impl RangeReader {
         })
     }
 
-    /// Scans up to `keys_budget` more keys (at least one), and returns whether the read is complete. The caller holds
-    /// the read lock.
+    /// Scans up to `keys_budget` more keys (at least one, and fewer if they are long), and returns whether the read is
+    /// complete. The caller holds the read lock.
     pub fn step(&mut self, store: &Store, keys_budget: usize) -> Result<bool, Error> {
         if self.done {
             return Ok(true);
@@ -203,6 +203,7 @@ impl RangeReader {
 
         if self.collected < self.fetch {
             self.reserve(keys_budget);
+            let key_bytes_max = self.key_bytes.saturating_add(keys_budget.saturating_mul(KEY_BYTES_PER_SCAN));
             stopped_at = store.index.for_each(&range, after.as_deref(), |key, versions| {
                 if let Some(version) = versions.at(at) {
                     if self.filters.as_ref().is_none_or(|f| f.accept(version)) {
@@ -212,7 +213,8 @@ impl RangeReader {
                     self.count += 1;
                 }
                 cost += 1;
-                let stops = cost >= keys_budget || self.collected == self.fetch;
+                let is_spent = cost >= keys_budget || self.key_bytes >= key_bytes_max;
+                let stops = is_spent || self.collected == self.fetch;
                 if stops { ControlFlow::Break(key.to_vec()) } else { ControlFlow::Continue(()) }
             });
         }

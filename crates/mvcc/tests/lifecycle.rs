@@ -411,6 +411,31 @@ fn pages_add_up_to_the_range() {
     assert_eq!((pages, rest.count, rest.more), (whole.kvs, 100, true));
 }
 
+/// A list reserves memory only after it has copied keys, so the size of a step bounds what it holds while it waits.
+#[test]
+fn a_step_copies_a_bounded_size_of_long_keys() {
+    const STEP_BYTES: usize = 128 << 10;
+    for key_bytes in [1_000, 60_000, 1 << 20] {
+        let mut h = Harness::default();
+        let keys = (4 << 20) / key_bytes;
+        for n in 0..keys {
+            h.put(&format!("k{n:04}{}", "x".repeat(key_bytes - 5)), "");
+        }
+        h.settle();
+
+        let mut reader = RangeReader::new(&range("k", "l"), &h.store).unwrap();
+        let mut listed = 0;
+        let mut done = false;
+        while !done {
+            done = reader.step(&h.store, 512).unwrap();
+            let page = reader.take_page();
+            assert!(page.len() * key_bytes < STEP_BYTES + key_bytes, "{} keys of {key_bytes} bytes", page.len());
+            listed += page.len();
+        }
+        assert_eq!((listed, reader.finish().count), (keys, keys as i64));
+    }
+}
+
 /// A read-only transaction does not see changes made between its steps.
 #[test]
 fn a_read_only_transaction_reads_one_revision() {

@@ -4,12 +4,18 @@
 mod common;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use common::{Running, all, key, put, start, start_with};
+use common::{Running, all, key, put, start_with};
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{RequestOp, TxnRequest};
+use netsy_node::NodeConfig;
 use netsy_server::ServerConfig;
+use peak_alloc::PeakAlloc;
 use prost::Message;
 use std::time::{Duration, Instant};
+
+/// Counts the bytes in use. Resident memory would add what the allocator keeps, which varies with the threads' timing.
+#[global_allocator]
+static HEAP: PeakAlloc = PeakAlloc;
 
 /// Serializes the tests, as each measures the whole process's memory.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -17,11 +23,8 @@ static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 const VALUE_BYTES: usize = 1 << 20;
 const VALUES: usize = 48;
 const CLIENTS: usize = 16;
-
-fn resident_bytes() -> usize {
-    let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
-    pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
-}
+/// The pool of 256 MiB, the one response that may exceed it, and the connections' buffers.
+const LISTED_BYTES_MAX: usize = (256 + VALUES + 80) << 20;
 
 /// A method of etcd's KV service, and a message for it.
 type Asked = (&'static str, Vec<u8>);
@@ -55,12 +58,12 @@ async fn request_unread(addr: std::net::SocketAddr, (method, message): Asked) ->
 /// and the peak growth in memory.
 async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (Vec<h2::RecvStream>, usize) {
     let mut kv = running.kv().await;
-    let before = resident_bytes();
+    let before = HEAP.current_usage();
+    HEAP.reset_peak_usage();
     let mut lists = tokio::task::JoinSet::new();
     for _ in 0..clients {
         lists.spawn(request_unread(running.addr, asked.clone()));
     }
-    let mut most = 0;
     let mut held = vec![];
     let mut last_get = Instant::now();
     while !lists.is_empty() {
@@ -69,7 +72,6 @@ async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (V
             assert_eq!(text, None);
             held.push(body);
         }
-        most = most.max(resident_bytes().saturating_sub(before));
         if last_get.elapsed() > Duration::from_millis(300) {
             // Writes and cached reads still succeed.
             kv.put(put("hot", "1")).await.unwrap();
@@ -77,12 +79,21 @@ async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (V
             last_get = Instant::now();
         }
     }
-    (held, most)
+    (held, HEAP.peak_usage().saturating_sub(before))
+}
+
+/// A node with almost no value cache. It uploads only full chunks, so no merge of chunks adds its buffers to the count.
+async fn start() -> Running {
+    let configure = |node: &mut NodeConfig, _: &mut _| {
+        node.value_cache_bytes_max = 1 << 20;
+        node.chunk_age = Duration::from_secs(3_600);
+    };
+    start_with(configure, ServerConfig::default()).await
 }
 
 /// A node whose values are only on disk.
 async fn with_values() -> Running {
-    let running = start_with(|node, _| node.value_cache_bytes_max = 1 << 20, ServerConfig::default()).await;
+    let running = start().await;
     let mut kv = running.kv().await;
     for n in 0..VALUES {
         kv.put(put(&format!("k{n:02}"), Bytes::from(vec![n as u8; VALUE_BYTES]))).await.unwrap();
@@ -97,7 +108,7 @@ async fn lists_that_nobody_reads_take_bounded_memory() {
     let mut kv = running.kv().await;
     let (held, most) = responses_unread(&running, CLIENTS, list()).await;
     println!("{} lists unread, {} MiB more at most", held.len(), most >> 20);
-    assert!(most < 460 << 20, "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
+    assert!(most < LISTED_BYTES_MAX, "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
     // Other clients can still read uncached values, and can list them all once the unread lists are cancelled.
     let got = kv.range(key("k00")).await.unwrap().into_inner();
     assert_eq!(got.kvs[0].value.len(), VALUE_BYTES);
@@ -114,8 +125,7 @@ async fn transactions_that_nobody_reads_take_bounded_memory() {
     let clients = 2 * CLIENTS;
     let (held, most) = responses_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
     println!("{} answers unread, {} MiB more at most", held.len(), most >> 20);
-    // The limit covers values waiting to be copied, and their copies.
-    assert!(most < 800 << 20, "{} MiB for {clients} x {VALUES} MiB", most >> 20);
+    assert!(most < LISTED_BYTES_MAX, "{} MiB for {clients} x {VALUES} MiB", most >> 20);
     drop(held);
     assert_eq!(running.kv().await.txn(txn).await.unwrap().into_inner().responses.len(), 1);
 }
@@ -138,7 +148,7 @@ async fn long_lists_of_keys_that_nobody_reads_take_bounded_memory() {
     let clients = (768 << 20) / list_bytes;
     let (held, most) = responses_unread(&running, clients, list()).await;
     println!("{} lists unread, {} MiB more at most", held.len(), most >> 20);
-    // Resident memory varies with load, so the limit lies well between the pool, 256 MiB, and what was requested.
+    // Besides the pool of 256 MiB, each list has a connection with its buffers, and the keys of its first steps.
     assert!(most < 480 << 20, "{} MiB for {clients} lists of {} MiB", most >> 20, list_bytes >> 20);
     // A short list is not charged to the budget.
     let mut few = all();

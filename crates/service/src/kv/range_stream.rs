@@ -30,7 +30,7 @@ const COMPACTED_MAX: Duration = Duration::from_secs(10);
 /// How often to check for such a compaction while the client is not reading.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The most keys in one slice, which is what the node reads in one step. With a higher target, slices of large values
-/// would take many rounds to shrink.
+/// would take many rounds to shrink. A step of long keys ends sooner.
 const KEYS_MAX: usize = netsy_node::KEYS_PER_STEP;
 
 /// RangeStream.
