@@ -27,8 +27,9 @@ use tokio::time::Instant;
 /// How long a response waits for this node to apply the write. A node that lags further, for example on a stalled disk,
 /// still reports the result.
 const CATCH_UP_MAX: Duration = Duration::from_secs(4);
-/// The header of every response, and the byte with which it begins.
+/// The header's field number in every response.
 const HEADER_FIELD: u8 = 1;
+/// The header's first byte.
 const HEADER_TAG: u8 = 0x0a;
 
 pub(super) enum ForwardOutcome {

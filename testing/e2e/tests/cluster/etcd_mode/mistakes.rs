@@ -1,6 +1,6 @@
 //! A wrong bucket or a dropped flag stops the member that is wrong, and no other.
 
-use super::members::{Members, assert_refused, await_log, member, member_at};
+use super::members::{Members, assert_refused, await_log, member, member_at, printed_command};
 use super::pki::Ca;
 use netsy_api::etcdserverpb::MemberListRequest;
 use netsy_e2e::ports::free_address;
@@ -82,6 +82,30 @@ async fn staging_on_productions_bucket_is_refused_and_changes_nothing() {
         assert!(server.client().await.get("store").await.is_some());
         assert!(!server.whole_log().contains("database_set_aside"));
     }
+}
+
+#[tokio::test]
+async fn a_member_on_another_clusters_bucket_prints_the_command_that_rebuilds_its_own() {
+    let [lost, taken, target] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [mut own, mut other] = [(); 2].map(|()| member("default", "http", &[]));
+    for (server, store, value) in [(&mut own, &lost, "own"), (&mut other, &taken, "other")] {
+        use_store(server, store.path());
+        server.start_again().await;
+        server.client().await.put(value, "").await;
+        server.stop().await;
+    }
+
+    drop(lost);
+    use_store(&mut own, taken.path());
+    assert_refused(&mut own, "if that bucket is gone").await;
+    let refusal = own.log_since_start().replace("NEW_URL", &format!("file://{}", target.path().display()));
+    own.command(&printed_command(&refusal, "restore")).unwrap();
+
+    std::fs::remove_dir_all(own.data_dir()).unwrap();
+    use_store(&mut own, target.path());
+    own.start_again().await;
+    assert!(own.client().await.get("own").await.is_some());
+    assert!(own.client().await.get("other").await.is_none());
 }
 
 /// On two machines, etcd's default URLs are the same and lead each member to itself.
