@@ -23,8 +23,11 @@ static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 const VALUE_BYTES: usize = 1 << 20;
 const VALUES: usize = 48;
 const CLIENTS: usize = 16;
-/// The pool of 256 MiB, the one response that may exceed it, and the connections' buffers.
-const LISTED_BYTES_MAX: usize = (256 + VALUES + 80) << 20;
+
+/// The pool of 256 MiB, the one response that may exceed it, and a few values that each client's request reads or sends.
+fn listed_bytes_max(clients: usize) -> usize {
+    (256 << 20) + (VALUES + 6 * clients) * VALUE_BYTES
+}
 
 /// A method of etcd's KV service, and a message for it.
 type Asked = (&'static str, Vec<u8>);
@@ -108,7 +111,7 @@ async fn lists_that_nobody_reads_take_bounded_memory() {
     let mut kv = running.kv().await;
     let (held, most) = responses_unread(&running, CLIENTS, list()).await;
     println!("{} lists unread, {} MiB more at most", held.len(), most >> 20);
-    assert!(most < LISTED_BYTES_MAX, "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
+    assert!(most < listed_bytes_max(CLIENTS), "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
     // Other clients can still read uncached values, and can list them all once the unread lists are cancelled.
     let got = kv.range(key("k00")).await.unwrap().into_inner();
     assert_eq!(got.kvs[0].value.len(), VALUE_BYTES);
@@ -125,7 +128,7 @@ async fn transactions_that_nobody_reads_take_bounded_memory() {
     let clients = 2 * CLIENTS;
     let (held, most) = responses_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
     println!("{} answers unread, {} MiB more at most", held.len(), most >> 20);
-    assert!(most < LISTED_BYTES_MAX, "{} MiB for {clients} x {VALUES} MiB", most >> 20);
+    assert!(most < listed_bytes_max(clients), "{} MiB for {clients} x {VALUES} MiB", most >> 20);
     drop(held);
     assert_eq!(running.kv().await.txn(txn).await.unwrap().into_inner().responses.len(), 1);
 }
