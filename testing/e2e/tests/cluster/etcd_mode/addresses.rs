@@ -1,7 +1,6 @@
 //! Members find each other at every URL that they know, with or without the bucket.
 
-use super::members::{Members, await_log, member};
-use super::mistakes::use_store;
+use super::members::{Members, await_log, member, set_store};
 use super::outages::Cluster;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
@@ -78,13 +77,13 @@ async fn empty_disks_need_a_majority_of_the_named_peers() {
 async fn the_first_member_of_a_restored_cluster_may_say_that_it_exists() {
     let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut server = member("a", "http", &[]);
-    use_store(&mut server, old.path());
+    set_store(&mut server, old.path());
     server.start_again().await;
     server.client().await.put("key", "value").await;
     server.stop().await;
     let [from, to] = [&old, &new].map(|store| format!("file://{}", store.path().display()));
     let mut restored = member("a", "http", &["--initial-cluster-state=existing"]);
-    use_store(&mut restored, new.path());
+    set_store(&mut restored, new.path());
     restored.command(&["restore", "--from", &from, "--config", &to]).unwrap();
     restored.spawn();
     await_log(&mut restored, "ready to serve client requests").await;

@@ -1,7 +1,6 @@
 //! Where the voters elect, the disks say who is a member, and the bucket follows them (R19 to R21, R26 to R28).
 
-use super::members::{Members, assert_refused, recover_without_disks};
-use super::mistakes::use_store;
+use super::members::{Members, assert_refused, recover_without_disks, set_store};
 use super::outages::{Cluster, cached_voters};
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest};
 use netsy_api::mvccpb::KeyValue;
@@ -318,7 +317,7 @@ async fn voters_that_respond_cannot_be_declared_lost() {
     let original = format!("{}/.", members.storage().1.trim_start_matches("file://"));
     assert!(std::process::Command::new("cp").args(["-R", &original]).arg(copy.path()).status().unwrap().success());
     start_together(&mut members.servers[..2]).await;
-    use_store(&mut members.servers[2], copy.path());
+    set_store(&mut members.servers[2], copy.path());
     members.servers[2].spawn();
 
     let node_id = |server: &Server| {

@@ -1,17 +1,11 @@
 //! A wrong bucket or a dropped flag stops the member that is wrong, and no other.
 
-use super::members::{Members, assert_refused, await_log, member, member_at, printed_command};
+use super::members::{Members, assert_refused, await_log, member, member_at, printed_command, set_store};
 use super::pki::Ca;
 use netsy_api::etcdserverpb::MemberListRequest;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, logged};
 use std::path::Path;
-
-pub(super) fn use_store(server: &mut Server, store: &Path) {
-    let env = &mut server.options_mut().env;
-    env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
-    env.push(("NETSY_STORAGE_URL".into(), format!("file://{}", store.display())));
-}
 
 fn identity(store: &Path) -> String {
     let object: serde_json::Value =
@@ -36,7 +30,7 @@ async fn members_with_a_store_each_form_no_cluster_until_they_share_one() {
     let mut members = Members::new(3, "http", &[]);
     let stores = [(); 4].map(|()| tempfile::tempdir().unwrap());
     for (server, store) in members.servers.iter_mut().zip(&stores) {
-        use_store(server, store.path());
+        set_store(server, store.path());
         server.spawn();
     }
     eventually("a member stops", || members.servers.iter_mut().any(|server| !server.is_running())).await;
@@ -46,7 +40,7 @@ async fn members_with_a_store_each_form_no_cluster_until_they_share_one() {
         assert!(error.contains(&identity(store.path())), "{error}");
         assert!(!store.path().join("cluster.json").exists());
         server.kill();
-        use_store(server, stores[3].path());
+        set_store(server, stores[3].path());
     }
 
     members.start().await;
@@ -60,12 +54,12 @@ async fn staging_on_productions_bucket_is_refused_and_changes_nothing() {
     let stores = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [mut production, mut staging] = [(); 2].map(|()| member("default", "http", &[]));
     for (server, store) in [(&mut production, &stores[0]), (&mut staging, &stores[1])] {
-        use_store(server, store.path());
+        set_store(server, store.path());
         server.start_again().await;
         server.client().await.put("store", store.path().display().to_string()).await;
     }
     staging.stop().await;
-    use_store(&mut staging, stores[0].path());
+    set_store(&mut staging, stores[0].path());
     let registration = || std::fs::read(stores[0].path().join("nodes/default.json")).unwrap();
     for production_runs in [true, false] {
         if !production_runs {
@@ -76,7 +70,7 @@ async fn staging_on_productions_bucket_is_refused_and_changes_nothing() {
         logged(&staging, 1, &[&identity(stores[0].path()), &identity(stores[1].path())]).await;
         assert!(registration() == before);
     }
-    use_store(&mut staging, stores[1].path());
+    set_store(&mut staging, stores[1].path());
     for server in [&mut production, &mut staging] {
         server.start_again().await;
         assert!(server.client().await.get("store").await.is_some());
@@ -89,20 +83,20 @@ async fn a_member_on_another_clusters_bucket_prints_the_command_that_rebuilds_it
     let [lost, taken, target] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let [mut own, mut other] = [(); 2].map(|()| member("default", "http", &[]));
     for (server, store, value) in [(&mut own, &lost, "own"), (&mut other, &taken, "other")] {
-        use_store(server, store.path());
+        set_store(server, store.path());
         server.start_again().await;
         server.client().await.put(value, "").await;
         server.stop().await;
     }
 
     drop(lost);
-    use_store(&mut own, taken.path());
+    set_store(&mut own, taken.path());
     assert_refused(&mut own, "if that bucket is gone").await;
     let refusal = own.log_since_start().replace("NEW_URL", &format!("file://{}", target.path().display()));
     own.command(&printed_command(&refusal, "restore")).unwrap();
 
     std::fs::remove_dir_all(own.data_dir()).unwrap();
-    use_store(&mut own, target.path());
+    set_store(&mut own, target.path());
     own.start_again().await;
     assert!(own.client().await.get("own").await.is_some());
     assert!(own.client().await.get("other").await.is_none());
@@ -115,7 +109,7 @@ async fn a_new_member_with_the_same_urls_does_not_evict_a_running_one() {
     let mut first = member_at("first", "http", &url, &[]);
     let mut second = member("second", "http", &[&format!("--initial-advertise-peer-urls={url}")]);
     for server in [&mut first, &mut second] {
-        use_store(server, store.path());
+        set_store(server, store.path());
     }
     first.start_again().await;
     assert_refused(&mut second, "first renews the elector lock").await;
@@ -173,7 +167,7 @@ async fn empty_disks_resume_a_cluster_under_another_ca_only_on_request() {
     let (store, cas) = (tempfile::tempdir().unwrap(), [Ca::new(), Ca::new()]);
     let machine = |ca: &Ca| {
         let mut server = member("a", "https", &super::strs(&[ca.flags(""), ca.flags("peer-")].concat()));
-        use_store(&mut server, store.path());
+        set_store(&mut server, store.path());
         scale_to_zero(&mut server);
         server
     };
@@ -210,7 +204,7 @@ async fn a_member_that_keeps_the_old_url_after_a_move_does_not_resume_the_old_bu
     let old = format!("{}/.", members.storage().1.trim_start_matches("file://"));
     assert!(std::process::Command::new("cp").args(["-R", &old]).arg(new.path()).status().unwrap().success());
     for server in &mut members.servers[..2] {
-        use_store(server, new.path());
+        set_store(server, new.path());
         server.start_again().await;
     }
     assert_refused(&mut members.servers[2], "runs on another copy of that bucket").await;
