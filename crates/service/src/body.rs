@@ -1,7 +1,7 @@
 //! Encoded responses. A response stays in this form from the handler to the transport, also when it is forwarded.
 
 use crate::errors::status;
-use crate::status::Status;
+use crate::status::{Code, Status};
 use bytes::{BufMut, Bytes, BytesMut};
 use netsy_api::fields::{field_len, put_length};
 use netsy_node::{NodeError, Reservation, ResponseBudget};
@@ -10,6 +10,17 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// The size of gRPC's message prefix: a compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;
+/// The largest message that gRPC peers accept.
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+
+/// Rejects a message that is larger than gRPC peers accept.
+pub(crate) fn check_length(length: usize) -> Result<(), Status> {
+    if length <= MESSAGE_BYTES_MAX {
+        return Ok(());
+    }
+    let text = format!("grpc: trying to send message larger than max ({length} vs. {MESSAGE_BYTES_MAX})");
+    Err(Status::new(Code::ResourceExhausted, text))
+}
 
 /// One length-prefixed response message.
 pub enum Body {

@@ -1,12 +1,11 @@
 //! The state that all requests of one node share.
 
 use crate::auth::{AuthOptions, Authenticator};
-use crate::body::{Body, framed};
+use crate::body::{Body, check_length, framed};
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{self, timed_out};
 use crate::forward::FromPeers;
-use crate::kv::encode;
 use crate::kv::plan::PlanQueue;
 use crate::metrics::Metrics;
 use crate::migration::{self, Migrator};
@@ -212,7 +211,7 @@ impl Service {
 
     /// Encodes a read's response whose size was not known in advance, and charges it to the response budget.
     pub(crate) async fn budgeted(&self, cx: &RequestContext, message: impl Message) -> Result<Body, Status> {
-        encode::check_length(message.encoded_len())?;
+        check_length(message.encoded_len())?;
         let bytes = framed(&message);
         drop(message);
         self.budgeted_frame(cx, bytes).await

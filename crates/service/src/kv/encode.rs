@@ -4,9 +4,8 @@
 //! store, so a long list needs memory for one piece rather than for a second copy.
 
 use super::pieces::PieceBuffer;
-use crate::body::PREFIX_BYTES;
-use crate::body::{Body, put_prefix};
-use crate::status::{Code, Status};
+use crate::body::{Body, PREFIX_BYTES, check_length, put_prefix};
+use crate::status::Status;
 use bytes::{BufMut, Bytes, BytesMut};
 use netsy_api::etcdserverpb::{RangeResponse, ResponseHeader};
 use netsy_api::fields::{field_len, put_length};
@@ -20,8 +19,6 @@ use std::collections::VecDeque;
 pub(crate) const PIECE_BYTES: usize = PieceBuffer::BYTES;
 /// A value of at least this size is sent as its own piece, without a copy.
 const OWN_PIECE_BYTES: usize = 32 << 10;
-/// The largest message that gRPC peers accept.
-const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Field number of `RangeResponse.kvs`.
 const RANGE_KVS: u8 = 2;
@@ -108,15 +105,6 @@ impl LazyMessage {
         put_prefix(out.bytes(), self.length);
         Ok(Body::long(Pieces { segments: self.segments, out, own: None }, PREFIX_BYTES + self.length, reservation))
     }
-}
-
-/// Rejects a message that is larger than gRPC peers accept.
-pub(crate) fn check_length(length: usize) -> Result<(), Status> {
-    if length <= MESSAGE_BYTES_MAX {
-        return Ok(());
-    }
-    let text = format!("grpc: trying to send message larger than max ({length} vs. {MESSAGE_BYTES_MAX})");
-    Err(Status::new(Code::ResourceExhausted, text))
 }
 
 struct Pieces {

@@ -3,11 +3,10 @@
 pub(crate) mod keep_alive;
 
 use crate::Service;
-use crate::body::{Body, PREFIX_BYTES, put_prefix};
+use crate::body::{Body, PREFIX_BYTES, check_length, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{refused, status, timed_out, wrong_outcome};
-use crate::kv::encode::check_length;
 use crate::kv::{timing, write, written};
 use crate::metrics::RequestType;
 use crate::status::Status;

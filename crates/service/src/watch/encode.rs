@@ -1,10 +1,9 @@
 //! Encodes watch responses. Events are encoded once for all watchers, and only the enclosing fields for each.
 
-use crate::body::PREFIX_BYTES;
-use crate::body::put_prefix;
+use crate::body::{PREFIX_BYTES, check_length, put_prefix};
 use crate::frames::FramesWriter;
 use crate::kv::encode::{kv_len, put_kv};
-use crate::status::{Code, Status};
+use crate::status::Status;
 use bytes::{BufMut, BytesMut};
 use netsy_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use netsy_api::fields::{field_len, number_len, put_length, put_number};
@@ -24,8 +23,6 @@ const EVENTS_FIELD: u8 = 11;
 const TYPE_FIELD: u8 = 1;
 const KV_FIELD: u8 = 2;
 const PREV_KV_FIELD: u8 = 3;
-/// The largest message that gRPC peers accept.
-const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Events of one revision for one watcher.
 pub(super) type Part<'a> = (&'a RevisionEvents, &'a Selection);
@@ -155,15 +152,8 @@ impl Encoder {
     ) -> Result<(), Status> {
         let header = self.header(revision);
         let length = header.len() + number_len(watch_id as u64) + number_len(fragment.into()) + events_length;
-        if length > MESSAGE_BYTES_MAX {
-            return Err(Status::new(
-                Code::ResourceExhausted,
-                format!(
-                    "grpc: trying to send message larger than max ({length} vs. {MESSAGE_BYTES_MAX}): \
-                     watch with fragments"
-                ),
-            ));
-        }
+        check_length(length)
+            .map_err(|error| Status::new(error.code, format!("{}: watch with fragments", error.message)))?;
 
         out.reserve(PREFIX_BYTES + length);
         let buffer = &mut out.buffer;
