@@ -9,7 +9,7 @@ use crate::kubernetes::lifecycle::{Exit, restored};
 use crate::kubernetes::object::is_terminating;
 use crate::kubernetes::workload::{EXPECTING, STATEFUL_SETS, blocks_rollout, lacks_pods};
 use crate::kubernetes::{PODS, decode_object, is_encrypted};
-use crate::plan::value::{Manner, now};
+use crate::plan::value::now;
 use crate::plan::{Action, Step};
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::ids::Revision;
@@ -61,12 +61,11 @@ impl Prepared {
         Ok(renewed)
     }
 
-    /// If the plan has updated this StatefulSet, deletes its Pods that [block the rollout](blocks_rollout), and returns
+    /// If the updated workload is a StatefulSet, deletes its Pods that [block the rollout](blocks_rollout), and returns
     /// their keys. Its controller must have observed the update.
     pub(super) async fn unblock_rollout(&self, cluster: &impl Cluster, set: &KeyValue) -> Result<Vec<Box<[u8]>>> {
         let layout = &self.plan.layout;
-        let is_updated = self.plan.step_for(&set.key).is_some_and(|step| step.manner == Manner::Update);
-        let Some(path) = layout.path(&set.key).filter(|path| is_updated && path.resource == STATEFUL_SETS) else {
+        let Some(path) = layout.path(&set.key).filter(|path| path.resource == STATEFUL_SETS) else {
             return Ok(vec![]);
         };
 

@@ -5,6 +5,7 @@ use super::cluster::Cluster;
 use super::error::Result;
 use super::keys::WRITES_PARALLEL;
 use crate::kubernetes::workload::Workload;
+use crate::plan::value::Manner;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_runtime::progress::Progress;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,8 @@ pub struct Shortfall<'a> {
     pub available_earlier: u64,
     /// `None` if the object is gone, or opaque.
     pub now: Option<Workload>,
+    /// Its controller must first create it, or change its spec.
+    follows_owner: bool,
 }
 
 impl Prepared {
@@ -45,13 +48,22 @@ impl Prepared {
         progress.begin("waiting for the workloads' Pods");
         let mut rollout = Rollout { renewed: self.renew_starved(cluster, revived).await?, ..Rollout::default() };
 
+        let followers = self.plan.followers();
         let examine = async |(key, available_earlier): (&'a [u8], u64)| -> Result<_> {
-            let mut shortfall = Shortfall { key, available_earlier, now: None };
+            let follows_owner = followers.contains_key(key);
+            let mut shortfall = Shortfall { key, available_earlier, now: None, follows_owner };
             let Some(current) = cluster.current(key).await? else { return Ok((shortfall, vec![])) };
             shortfall.now = Workload::of(self.plan.layout.resource(key), &current.value);
 
             let is_observed = shortfall.now.as_ref().is_some_and(|now| now.is_observed);
-            Ok((shortfall, if is_observed { self.unblock_rollout(cluster, &current).await? } else { vec![] }))
+            let is_updated = match followers.get(key) {
+                Some(step) => !self.is_as_planned(step, &current)?,
+                None => self.plan.step_for(key).is_some_and(|step| step.manner == Manner::Update),
+            };
+            if !is_observed || !is_updated {
+                return Ok((shortfall, vec![]));
+            }
+            Ok((shortfall, self.unblock_rollout(cluster, &current).await?))
         };
 
         let mut pending: Vec<(&[u8], u64)> = workloads.iter().map(|(key, available)| (&key[..], *available)).collect();
@@ -72,7 +84,8 @@ impl Prepared {
                 }
             }
 
-            let may_recover = rollout.shortfalls.iter().any(|shortfall| shortfall.now.is_some());
+            let may_recover =
+                rollout.shortfalls.iter().any(|shortfall| shortfall.now.is_some() || shortfall.follows_owner);
             if !may_recover || last_progress.elapsed() >= self.stall_max {
                 return Ok(rollout);
             }
@@ -90,6 +103,10 @@ impl Shortfall<'_> {
     }
 
     fn has_ended(&self) -> bool {
-        self.now.as_ref().is_some_and(|now| now.has_recovered(self.available_earlier))
+        let Some(now) = &self.now else { return false };
+
+        // Until its controller has acted, it may want fewer Pods than it should.
+        let is_awaited = self.follows_owner && now.desired < self.available_earlier;
+        !is_awaited && now.has_recovered(self.available_earlier)
     }
 }

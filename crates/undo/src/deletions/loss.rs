@@ -102,13 +102,17 @@ impl Losses {
         chain.any(|loss| subject.covers(&loss.key) || is_in_release(loss.facts))
     }
 
-    /// The loss that set off this one, through any number of others. A loss without a cause is its own root.
-    pub(crate) fn root_of(&self, mut index: usize) -> usize {
-        while let Some(cause) = self.all[index].cause {
-            index = cause;
-        }
-        index
+    pub(crate) fn root_of(&self, index: usize) -> usize {
+        root_of(&self.all, index)
     }
+}
+
+/// The loss that set off this one, through any number of others. A loss without a cause is its own root.
+pub(super) fn root_of(losses: &[Loss], mut index: usize) -> usize {
+    while let Some(cause) = losses[index].cause {
+        index = cause;
+    }
+    index
 }
 
 /// Scans from the last snapshot before `since`, and begins again after each gap in the log. Returns the newest unbroken

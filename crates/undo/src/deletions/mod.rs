@@ -6,6 +6,7 @@
 pub(crate) mod container;
 pub(crate) mod facts;
 pub(crate) mod loss;
+pub(crate) mod secrets;
 pub(crate) mod tracker;
 
 use super::kubernetes::{NAMESPACES, VOLUMES};

@@ -4,8 +4,9 @@ use super::BURST_GAP_MS;
 use super::container::{Container, STATUS_GAP_MS};
 use super::facts::{Facts, Uid};
 use super::loss::{End, Loss, Losses, Put};
+use super::secrets::{ControlledSecrets, PossibleOwners};
 use crate::kubernetes::subject::Subject;
-use crate::kubernetes::{CLAIMS, PODS, SLICES, VOLUMES};
+use crate::kubernetes::{CLAIMS, PODS, SECRETS, SLICES, VOLUMES};
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
@@ -71,6 +72,8 @@ pub(crate) struct Tracker<'a> {
     lost: HashMap<Uid, usize>,
     /// The objects that were lost routinely: the recent generation, and the one before.
     routinely_lost: [HashSet<Uid>; 2],
+    controlled_secrets: ControlledSecrets,
+    possible_owners: PossibleOwners,
     pending: Vec<Pending>,
     losses: Vec<Loss>,
     /// The time of the last loss that was not routine.
@@ -91,6 +94,8 @@ impl<'a> Tracker<'a> {
             intact: HashSet::new(),
             lost: HashMap::new(),
             routinely_lost: Default::default(),
+            controlled_secrets: ControlledSecrets::default(),
+            possible_owners: PossibleOwners::default(),
             pending: vec![],
             losses: vec![],
             last_loss_at: None,
@@ -149,6 +154,9 @@ impl<'a> Tracker<'a> {
         let at = life.last_written();
         let facts = life.facts;
         let old = self.lives.insert(hash, life);
+        if old.is_none() {
+            self.controlled_secrets.add_creation(key, at.time, &mut self.losses);
+        }
 
         let was_marked = old.is_some_and(|old| old.facts.is_marked());
         if !facts.is_marked() {
@@ -360,7 +368,15 @@ impl<'a> Tracker<'a> {
         loss.is_routine = self.is_routine(&loss, has_lease);
         if !loss.is_routine {
             loss.cause = loss.cause.or(self.parent_loss(loss.facts));
+            loss.cause = loss.cause.or_else(|| self.possible_owners.cause_of(&loss, layout, &self.losses));
             self.last_loss_at = Some(loss.last.time);
+        }
+
+        let is_routine_secret = loss.is_routine && layout.resource(&loss.key) == SECRETS;
+        if is_routine_secret && self.has_intact_controller(loss.facts) {
+            self.controlled_secrets.add_loss(index, &loss);
+            self.remember_routine(loss.facts.uid);
+            return self.keep(loss);
         }
 
         // An undelete reports the leased keys that it leaves out of a burst.
@@ -385,6 +401,7 @@ impl<'a> Tracker<'a> {
         let is_container = loss.facts.is_kubernetes && self.subject.layout.is_container(&loss.key);
         let key = loss.key.to_vec();
         self.losses.push(loss);
+        self.possible_owners.add_loss(&self.subject.layout, &self.losses);
         if is_container {
             self.containers.entry(key).or_default().set_loss(index, &mut self.losses);
         }
@@ -400,6 +417,7 @@ impl<'a> Tracker<'a> {
 
     pub(crate) fn finish(mut self, range: Range, omitted: Vec<Range>) -> Losses {
         self.settle();
+        std::mem::take(&mut self.controlled_secrets).finish(&self.subject.layout, &mut self.losses);
 
         let mut possible_marks = BTreeMap::new();
         for (key, mut container) in std::mem::take(&mut self.containers) {

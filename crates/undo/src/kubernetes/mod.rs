@@ -149,6 +149,19 @@ pub(crate) struct KeyPath<'a> {
     pub(crate) name: &'a str,
 }
 
+impl<'a> KeyPath<'a> {
+    /// The group and the plural of a custom resource, which is stored as `GROUP/PLURAL`.
+    fn custom_resource(self) -> Option<(&'a str, &'a str)> {
+        // These built-in resources have that form too.
+        let built_in = ["services", "apiextensions.k8s.io", "apiregistration.k8s.io"];
+        self.resource.split_once('/').filter(|(group, _)| !built_in.contains(group))
+    }
+
+    pub(crate) fn is_custom(self) -> bool {
+        self.custom_resource().is_some()
+    }
+}
+
 /// What kubectl calls a resource, given its name in the keys.
 pub fn kubectl_resource(resource: &str) -> String {
     match resource {
@@ -178,13 +191,7 @@ impl Layout {
     /// The keys of the namespace and the CRD whose deletion deletes this object. An object may have neither.
     pub(crate) fn containers(&self, path: KeyPath<'_>) -> impl Iterator<Item = Vec<u8>> + use<> {
         let namespace = path.namespace.map(|name| self.key(NAMESPACES, name));
-
-        // A custom resource is stored as `GROUP/PLURAL`. A few built-in resources have that form too, but no CRD.
-        let is_built_in = |group: &str| ["services", "apiextensions.k8s.io", "apiregistration.k8s.io"].contains(&group);
-        let definition = match path.resource.split_once('/') {
-            Some((group, plural)) if !is_built_in(group) => Some(self.key(CRDS, &format!("{plural}.{group}"))),
-            _ => None,
-        };
+        let definition = path.custom_resource().map(|(group, plural)| self.key(CRDS, &format!("{plural}.{group}")));
         namespace.into_iter().chain(definition)
     }
 

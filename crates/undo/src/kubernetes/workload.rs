@@ -96,9 +96,9 @@ pub(crate) fn has_time_to_live(job: &Value) -> bool {
     !job["spec"]["ttlSecondsAfterFinished"].is_null()
 }
 
-/// Whether the value is that of a Job that has not finished.
-pub(crate) fn is_running_job(resource: &str, value: &[u8]) -> bool {
-    resource == JOBS && decode_object(value).is_some_and(|job| !is_finished(&job))
+/// Whether the value is that of a Job that is not known to have finished.
+pub(crate) fn may_be_running_job(resource: &str, value: &[u8]) -> bool {
+    resource == JOBS && decode_object(value).is_none_or(|job| !is_finished(&job))
 }
 
 pub(crate) fn is_finished(job: &Value) -> bool {

@@ -6,7 +6,7 @@ use crate::kubernetes::controllers::{FIXTURES, ROLLOUT_HISTORY, is_derived};
 use crate::kubernetes::lifecycle::{declared, is_equivalent, updated};
 use crate::kubernetes::object::Object;
 use crate::kubernetes::volume::{RETAIN, Volume};
-use crate::kubernetes::workload::is_running_job;
+use crate::kubernetes::workload::may_be_running_job;
 use crate::kubernetes::{CLAIMS, CRDS, KeyPath, NAMESPACES, PLAIN_DATA, VOLUMES, has_kubernetes_prefix};
 use netsy_backup::Values;
 use std::io;
@@ -23,7 +23,7 @@ pub(super) struct Differing {
     pub(super) is_derived: bool,
     /// The live object is opaque, and of a resource that may have finalizers.
     pub(super) hides_finalizers: bool,
-    /// Why the absent object must not return, unless it is named.
+    /// Why the earlier object must not return, unless it is named.
     pub(super) objection: Option<Skip>,
     /// The object must be updated, but its two values cannot be combined.
     pub(super) has_other_encoding: bool,
@@ -46,8 +46,9 @@ impl Differing {
         let is_derived = sides().any(|side| side.is_derived(path));
         let manner = manner(path, step, earlier.as_ref(), live.as_ref());
         let is_opaque = live.as_ref().is_some_and(|live| live.object.is_none());
-        let absent_value = if live.is_none() { earlier_value.as_deref() } else { None };
-        let objection = absent_value.and_then(|value| objection(path.resource, value));
+        let returns = matches!(manner, Some(Manner::Restore | Manner::Replace));
+        let returning_value = if returns { earlier_value.as_deref() } else { None };
+        let objection = returning_value.and_then(|value| objection(path.resource, value, live.is_none()));
         let both_values = earlier_value.as_deref().zip(live_value.as_deref());
         let has_other_encoding = manner == Some(Manner::Update)
             && both_values.is_some_and(|(earlier, live)| updated(path.resource, earlier, live).is_none());
@@ -81,11 +82,11 @@ impl Differing {
     }
 }
 
-fn objection(resource: &str, earlier: &[u8]) -> Option<Skip> {
-    if resource == VOLUMES {
+fn objection(resource: &str, earlier: &[u8], is_absent: bool) -> Option<Skip> {
+    if resource == VOLUMES && is_absent {
         return (Volume::of(earlier)?.policy != RETAIN).then_some(Skip::DiskDeleted);
     }
-    is_running_job(resource, earlier).then_some(Skip::MayHaveRun)
+    may_be_running_job(resource, earlier).then_some(Skip::MayHaveRun)
 }
 
 struct Side<'a> {

@@ -1,16 +1,16 @@
-//! The live objects that a revert must not remove, because Kubernetes would delete a disk or an excluded object too.
+//! The live objects that a revert must not remove, because Kubernetes would delete a disk or an unselected object too.
 
 use super::Skip;
-use crate::kubernetes::controllers::{is_always_transient, is_derived};
+use super::revert::Revert;
+use crate::kubernetes::controllers::{FIXTURES, is_always_transient, is_derived};
 use crate::kubernetes::object::Object;
-use crate::kubernetes::subject::Subject;
 use crate::kubernetes::{CLAIMS, PODS, VOLUMES, has_kubernetes_prefix};
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, HashMap};
 
 /// [`observe`](Self::observe) the cluster's keys, then [`finish`](Self::finish).
 pub(super) struct Kept<'a> {
-    subject: &'a Subject,
+    request: Revert<'a>,
     /// The objects to keep for their own sake.
     roots: Vec<(Box<[u8]>, Skip)>,
     keys_by_uid: HashMap<String, Box<[u8]>>,
@@ -19,13 +19,14 @@ pub(super) struct Kept<'a> {
 }
 
 impl<'a> Kept<'a> {
-    pub(super) fn new(subject: &'a Subject) -> Self {
-        Self { subject, roots: vec![], keys_by_uid: HashMap::new(), owners: HashMap::new() }
+    pub(super) fn new(request: Revert<'a>) -> Self {
+        Self { request, roots: vec![], keys_by_uid: HashMap::new(), owners: HashMap::new() }
     }
 
     pub(super) fn observe(&mut self, current: &KeyValue) {
+        let subject = self.request.subject;
         let key = &current.key[..];
-        let Some(path) = self.subject.layout.path(key).filter(|path| !is_always_transient(path.resource)) else {
+        let Some(path) = subject.layout.path(key).filter(|path| !is_always_transient(path.resource)) else {
             return;
         };
         let object = Object::of(&current.value);
@@ -35,9 +36,11 @@ impl<'a> Kept<'a> {
 
         let is_derived = is_derived(path, &current.value, object.as_ref());
         let has_controller = object.as_ref().is_some_and(|object| object.controller().is_some());
+        let is_unlisted = !self.request.lists(key) && !FIXTURES.contains(&(path.resource, path.name));
+        let is_left = subject.selection.excludes(key) || is_unlisted;
         if [CLAIMS, VOLUMES].contains(&path.resource) {
             self.roots.push((key.into(), Skip::HoldsVolume));
-        } else if self.subject.selection.excludes(key) && !is_derived && !has_controller {
+        } else if is_left && !is_derived && !has_controller {
             self.roots.push((key.into(), Skip::HoldsExcluded));
         }
 
@@ -55,9 +58,10 @@ impl<'a> Kept<'a> {
 
     /// The roots that the operator has not named, with their containers and their chains of owners.
     pub(super) fn finish(self) -> BTreeMap<Box<[u8]>, Skip> {
-        let layout = &self.subject.layout;
+        let subject = self.request.subject;
+        let layout = &subject.layout;
         let mut pending = self.roots;
-        pending.retain(|(key, _)| !self.subject.names(key));
+        pending.retain(|(key, _)| !subject.names(key));
 
         let mut kept = BTreeMap::new();
         while let Some((key, reason)) = pending.pop() {
@@ -71,7 +75,7 @@ impl<'a> Kept<'a> {
             let needed = owners.chain(containers.map(Vec::into_boxed_slice));
             pending.extend(needed.map(|needed| (needed, reason.clone())));
 
-            let reason = if self.subject.names(&key) { Skip::NamedHolder } else { reason };
+            let reason = if subject.names(&key) { Skip::NamedHolder } else { reason };
             kept.insert(key, reason);
         }
         kept

@@ -24,7 +24,7 @@ use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp
 use netsy_api::ids::{Position, Revision};
 use netsy_api::plan::PlannedWrite;
 use netsy_backup::{Moment, Values, Version};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use value::{Live, Manner};
@@ -61,7 +61,7 @@ pub enum Skip {
     AddressTaken { address: String, holder: Box<[u8]> },
     /// A claim, a volume, or an object that one of them needs. The step could cost a disk.
     HoldsVolume,
-    /// Kubernetes would delete an excluded object along with this one.
+    /// Along with this object, Kubernetes would delete one that is excluded, or not among the only keys to write.
     HoldsExcluded,
     /// Like the two above, for an object that the operator has named.
     NamedHolder,
@@ -69,6 +69,10 @@ pub enum Skip {
     DiskDeleted,
     /// The object has a controller, which decides what becomes of it.
     Controlled,
+    /// The workload must change, which its controller does once the plan has updated an owner.
+    FollowsOwner,
+    /// The value is opaque, and may belong to an owner or a release of the plan.
+    HiddenOwner,
     /// The object must leave, but its value is opaque, and may have finalizers.
     HiddenFinalizers,
     /// The Job may have finished since the earlier point, and would run again.
@@ -82,6 +86,17 @@ impl UndoPlan {
     pub fn step_for(&self, key: &[u8]) -> Option<&Step> {
         let index = self.steps.binary_search_by(|step| step.key[..].cmp(key)).ok()?;
         Some(&self.steps[index])
+    }
+
+    /// A revision at which the key has the step's wanted version. Each deletion of a plan has its own point.
+    pub fn point_of(&self, step: &Step) -> Revision {
+        step.wanted.map_or(self.at.revision, |wanted| wanted.mod_revision.max(self.at.revision))
+    }
+
+    /// The steps of the workloads that [follow their owners](Skip::FollowsOwner), by key.
+    pub(crate) fn followers(&self) -> BTreeMap<&[u8], &Step> {
+        let followers = self.skipped.iter().filter(|(_, skip)| *skip == Skip::FollowsOwner);
+        followers.map(|(step, _)| (&step.key[..], step)).collect()
     }
 
     /// The puts whose values the steps write.

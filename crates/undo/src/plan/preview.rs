@@ -22,10 +22,10 @@ use std::ops::ControlFlow;
 
 impl Index {
     /// What `revert` would do to a cluster that has had no write since the index was read.
-    pub fn preview_revert(&self, subject: &Subject, at: Moment, progress: &Progress) -> Result<Planned> {
-        let view = View::new(self, &subject.layout, at.revision, progress)?;
-        let earlier = view.state(&subject.state_prefix(), at)?;
-        block_on(plan_revert(Revert { subject, only: None }, earlier, self, &view))
+    pub fn preview_revert(&self, request: Revert<'_>, at: Moment, progress: &Progress) -> Result<Planned> {
+        let view = View::new(self, &request.subject.layout, at.revision, progress)?;
+        let earlier = view.state(&request.subject.state_prefix(), at)?;
+        block_on(plan_revert(request, earlier, self, &view))
     }
 
     /// The same for `undelete --to`.

@@ -9,13 +9,15 @@ use super::planner::Planner;
 use super::review::Review;
 use super::value::Manner;
 use super::{Skip, Step, UndoPlan};
+use crate::deletions::secrets::may_have_hidden_owner;
 use crate::history::earlier::ValueSource;
 use crate::kubernetes::controllers::{ROLLOUT_HISTORY, is_always_transient};
 use crate::kubernetes::helm::Release;
 use crate::kubernetes::selection::{Scope, Selection};
 use crate::kubernetes::subject::Subject;
 use crate::kubernetes::volume::Volume;
-use crate::kubernetes::{CLAIMS, PLAIN_DATA, PODS, VOLUMES};
+use crate::kubernetes::workload::WORKLOADS;
+use crate::kubernetes::{CLAIMS, KeyPath, PLAIN_DATA, PODS, VOLUMES};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{State, Values};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -25,8 +27,18 @@ use std::io;
 #[derive(Clone, Copy)]
 pub struct Revert<'a> {
     pub subject: &'a Subject,
-    /// If given, no other key is written.
+    /// If given, no other key is selected. What went with a selected object still returns with it.
     pub only: Option<&'a BTreeSet<Box<[u8]>>>,
+}
+
+impl Revert<'_> {
+    pub(super) fn lists(self, key: &[u8]) -> bool {
+        self.only.is_none_or(|only| only.contains(key))
+    }
+
+    fn selects(self, key: &[u8]) -> bool {
+        self.subject.contains(key) && self.lists(key)
+    }
 }
 
 /// `earlier` must have the keys below the subject's [`state_prefix`](Subject::state_prefix).
@@ -38,13 +50,13 @@ pub async fn plan_revert<C: CurrentState>(
 ) -> Result<Planned, C::Error> {
     let subject = request.subject;
 
-    // Most reverts only update objects, and so need to read only the selection.
+    // Most reverts only update built-in objects, and so need to read only the selection.
     let mut draft = None;
     if !reads_all_objects(subject) && !subject.context().is_empty() {
         let selected = earlier.keys.iter().filter(|(key, _)| subject.covers(key));
         let keys = selected.map(|(key, version)| (key.clone(), *version)).collect();
         let narrow = State { at: earlier.at, keys, ..State::default() };
-        draft = Some(Draft::read(request, narrow, false, source, cluster).await?).filter(Draft::only_updates);
+        draft = Some(Draft::read(request, narrow, false, source, cluster).await?).filter(Draft::is_self_contained);
     }
 
     let draft = match draft {
@@ -63,7 +75,7 @@ fn reads_all_objects(subject: &Subject) -> bool {
 
 /// All that differs, before it is decided what to write.
 struct Draft<'a> {
-    subject: &'a Subject,
+    request: Revert<'a>,
     /// Has only the steps of the keys that are not Kubernetes'.
     plan: UndoPlan,
     values: Values,
@@ -78,15 +90,17 @@ struct Draft<'a> {
 impl<'a> Draft<'a> {
     /// With `is_wide`, also compares the objects outside the selection, which selected objects may own.
     async fn read<C: CurrentState>(
-        Revert { subject, only }: Revert<'a>,
+        request: Revert<'a>,
         mut earlier: State,
         is_wide: bool,
         source: &impl ValueSource,
         cluster: &C,
     ) -> Result<Self, C::Error> {
+        let subject = request.subject;
         let layout = &subject.layout;
         let may_be_owned = |key: &[u8]| {
-            let is_lasting = |resource: &str| resource != PODS && !is_always_transient(resource);
+            let is_lasting =
+                |resource: &str| (resource != PODS || subject.covers(key)) && !is_always_transient(resource);
             is_wide && layout.path(key).is_some_and(|path| is_lasting(path.resource))
         };
 
@@ -96,14 +110,13 @@ impl<'a> Draft<'a> {
             unmatched.retain(|scope| !scope.contains(key));
             unused_exclusions.retain(|prefix| !key.starts_with(prefix));
 
-            let is_allowed = !subject.selection.excludes(key) && only.is_none_or(|only| only.contains(key));
-            is_allowed && (subject.covers(key) || may_be_owned(key))
+            request.selects(key) || (may_be_owned(key) && !subject.selection.excludes(key))
         };
         earlier.keys.retain(|key, _| is_compared(key));
 
         let mut scopes: Selection = subject.outer_scopes();
         scopes.scopes.extend(is_wide.then(|| Scope::Prefix(layout.root.as_bytes().to_vec())));
-        let mut kept = Kept::new(subject);
+        let mut kept = Kept::new(request);
         let mut claims = ClaimReview::new(layout);
         let mut live_claims = vec![];
         let observe = |current: &KeyValue| {
@@ -124,21 +137,22 @@ impl<'a> Draft<'a> {
         let values = source.values(&plan.wanted_puts(), point).await?;
         let review = Review { unmatched, unused_exclusions, ..Review::default() };
         let mut draft =
-            Self { subject, plan, values, review, objects: vec![], kept: kept.finish(), claims, live_claims };
+            Self { request, plan, values, review, objects: vec![], kept: kept.finish(), claims, live_claims };
         draft.separate_objects()?;
         Ok(draft)
     }
 
     /// Moves the steps of Kubernetes' objects to `objects`, and drops those of the objects that it keeps up to date.
     fn separate_objects(&mut self) -> io::Result<()> {
-        let subject = self.subject;
-        self.plan.skipped.retain(|(step, _)| subject.contains(&step.key));
+        let request = self.request;
+        let subject = request.subject;
+        self.plan.skipped.retain(|(step, _)| request.selects(&step.key));
         let is_transient =
             |step: &Step| is_always_transient(subject.layout.resource(&step.key)) && !subject.names(&step.key);
         self.review.transient += self.plan.skipped.extract_if(.., |(step, _)| is_transient(step)).count();
 
         for step in std::mem::take(&mut self.plan.steps) {
-            let is_selected = subject.contains(&step.key);
+            let is_selected = request.selects(&step.key);
             match Differing::of(&self.plan, &step, &self.values)? {
                 Some(differing) if differing.is_derived && !subject.names(&step.key) => {
                     self.review.transient += usize::from(is_selected);
@@ -151,20 +165,31 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    fn only_updates(&self) -> bool {
-        self.objects.iter().all(|(_, differing)| !differing.returns() && !differing.removes())
+    /// Whether no object outside the selection can follow a step. An operator follows its custom resource.
+    fn is_self_contained(&self) -> bool {
+        let reaches_others = |(step, own): &(Step, Differing)| own.returns() || own.removes() || self.is_custom(step);
+        !self.objects.iter().any(reaches_others)
+    }
+
+    fn is_custom(&self, step: &Step) -> bool {
+        self.plan.layout.path(&step.key).is_some_and(KeyPath::is_custom)
     }
 
     fn finish(mut self) -> io::Result<Planned> {
         let selected = self.selected();
         let mut skips: Vec<Option<Skip>> = self.objects.iter().map(|(step, own)| self.forbids(step, own)).collect();
-        let written = self.written(&selected, &skips)?;
+        let reached = self.reached(&selected, &skips)?;
+        let written: Vec<bool> = reached.iter().zip(&skips).map(|(reached, skip)| *reached && skip.is_none()).collect();
+        let updated = |index: usize| written[index] && self.objects[index].1.manner == Some(Manner::Update);
+        let followers = self.workloads_of(updated);
+        let owned = self.workloads_of(|index| selected[index]);
+        let doubtful = self.with_hidden_owners(&written);
         let returning_containers = self.returning_containers(&selected, &skips);
         self.review.missing = self.missing_containers(&written);
 
         for (index, (mut step, differing)) in std::mem::take(&mut self.objects).into_iter().enumerate() {
+            let is_reported = selected[index] || reached[index];
             match differing.manner {
-                _ if !selected[index] && !written[index] => {}
                 Some(manner) if written[index] => {
                     step.manner = manner;
                     if manner == Manner::Leave {
@@ -173,10 +198,16 @@ impl<'a> Draft<'a> {
                     self.expect(&step)?;
                     self.plan.steps.push(step);
                 }
-                Some(manner) => self.leave_out(step, manner, skips[index].take())?,
-                None if differing.earlier.is_some_and(|earlier| earlier.is_being_deleted) => {}
-                // Only its status differs. It may have lost its Pods, or an earlier command may have left it without.
-                None => self.expect(&step)?,
+                Some(_) if followers[index] => {
+                    self.expect(&step)?;
+                    self.plan.skipped.push((step, Skip::FollowsOwner));
+                }
+                Some(manner) if is_reported => self.leave_out(step, manner, skips[index].take())?,
+                Some(_) if doubtful[index] => self.plan.skipped.push((step, Skip::HiddenOwner)),
+                _ if differing.earlier.is_some_and(|earlier| earlier.is_being_deleted) => {}
+                // It may have lost its Pods, or an earlier command may have left it without.
+                _ if is_reported || owned[index] => self.expect(&step)?,
+                _ => {}
             }
         }
 
@@ -189,14 +220,16 @@ impl<'a> Draft<'a> {
     /// For each object, whether it is in the subject or in a selected Helm release. A namespace selects the releases
     /// whose records it reverts.
     fn selected(&self) -> Vec<bool> {
-        let subject = self.subject;
-        let changed = self.objects.iter().filter(|(_, differing)| differing.manner.is_some());
+        let request = self.request;
+        let subject = request.subject;
+        let changed = self.objects.iter().filter(|(step, own)| own.manner.is_some() && request.lists(&step.key));
         let records = changed.filter_map(|(step, _)| Release::of_record(subject.path_in_namespaces(&step.key)?));
         let releases: BTreeSet<Release> = records.chain(subject.releases.iter().cloned()).collect();
 
         let is_selected = |(step, differing): &(Step, Differing)| {
             let mut own_releases = differing.objects().filter_map(|object| object.release.as_ref());
-            subject.contains(&step.key) || own_releases.any(|release| releases.contains(release))
+            let is_installed = own_releases.any(|release| releases.contains(release));
+            request.lists(&step.key) && (subject.contains(&step.key) || is_installed)
         };
         self.objects.iter().map(is_selected).collect()
     }
@@ -215,7 +248,7 @@ impl<'a> Draft<'a> {
         if differing.has_other_encoding {
             return Some(Skip::OtherEncoding);
         }
-        if self.subject.names(&step.key) {
+        if self.request.subject.names(&step.key) {
             return None;
         }
         let hides_finalizers = differing.removes() && differing.hides_finalizers;
@@ -264,9 +297,9 @@ impl<'a> Draft<'a> {
         layout.path(key).is_some_and(|path| layout.containers(path).any(|key| containers.contains(&key)))
     }
 
-    /// For each object, whether its step is written. Those are the selected objects that people declare, and whatever
-    /// went with an object that returns.
-    fn written(&self, selected: &[bool], skips: &[Option<Skip>]) -> io::Result<Vec<bool>> {
+    /// For each object, whether its step is written unless it has a skip. Those are the selected objects that people
+    /// declare, and whatever went with an object that returns.
+    fn reached(&self, selected: &[bool], skips: &[Option<Skip>]) -> io::Result<Vec<bool>> {
         let containers = self.returning_containers(selected, skips);
         let lost = self.objects.iter().filter(|(_, differing)| differing.returns());
         let lost_uids: HashSet<&str> = lost.filter_map(|(_, own)| Some(own.earlier.as_ref()?.uid.as_str())).collect();
@@ -274,7 +307,7 @@ impl<'a> Draft<'a> {
         let mut pending = vec![];
         let mut dependents: HashMap<String, Vec<usize>> = HashMap::new();
         for (index, (step, differing)) in self.objects.iter().enumerate() {
-            if differing.manner.is_none() || skips[index].is_some() {
+            if differing.manner.is_none() {
                 continue;
             }
 
@@ -284,7 +317,7 @@ impl<'a> Draft<'a> {
             let is_lost_data = differing.manner == Some(Manner::Restore) && self.holds_data(step);
             let returns_by_itself = !has_lost_parent && (went_with_container || (selected[index] && is_lost_data));
 
-            let is_declared = !differing.has_controller() || self.subject.names(&step.key);
+            let is_declared = !differing.has_controller() || self.request.subject.names(&step.key);
             if returns_by_itself || (selected[index] && is_declared) {
                 pending.push(index);
             }
@@ -293,17 +326,67 @@ impl<'a> Draft<'a> {
             }
         }
 
-        let mut written = vec![false; self.objects.len()];
+        let mut reached = vec![false; self.objects.len()];
         while let Some(index) = pending.pop() {
-            written[index] = true;
+            reached[index] = true;
             let (_, differing) = &self.objects[index];
             if let Some(object) = &differing.earlier
                 && differing.returns()
+                && skips[index].is_none()
             {
                 pending.extend(dependents.remove(&object.uid).unwrap_or_default());
             }
         }
-        Ok(written)
+        Ok(reached)
+    }
+
+    /// For each object, whether it is a workload that one of these owners controlled, directly or through others.
+    fn workloads_of(&self, is_owner: impl Fn(usize) -> bool) -> Vec<bool> {
+        let mut pending = vec![];
+        let mut dependents: HashMap<&str, Vec<(usize, &str)>> = HashMap::new();
+        for (index, (_, differing)) in self.objects.iter().enumerate() {
+            let Some(earlier) = differing.earlier.as_ref().filter(|earlier| !earlier.is_being_deleted) else {
+                continue;
+            };
+            pending.extend(is_owner(index).then_some(earlier.uid.as_str()));
+            if let Some(controller) = earlier.controller() {
+                dependents.entry(&controller.uid).or_default().push((index, &earlier.uid));
+            }
+        }
+
+        let mut workloads = vec![false; self.objects.len()];
+        while let Some(owner) = pending.pop() {
+            for (index, uid) in dependents.remove(owner).unwrap_or_default() {
+                workloads[index] = is_declared_workload(self.plan.layout.resource(&self.objects[index].0.key));
+                pending.push(uid);
+            }
+        }
+        workloads
+    }
+
+    /// For each object, whether encryption hides if it belongs to a selected release, or to a custom resource that
+    /// returns.
+    fn with_hidden_owners(&self, written: &[bool]) -> Vec<bool> {
+        let layout = &self.plan.layout;
+        let mut namespaces_of_owners = HashSet::new();
+        for ((step, differing), is_written) in self.objects.iter().zip(written) {
+            if *is_written && differing.returns() && self.is_custom(step) {
+                namespaces_of_owners.insert(layout.namespace(&step.key));
+            }
+        }
+
+        let is_doubtful = |(step, differing): &(Step, Differing)| {
+            let Some(path) = layout.path(&step.key).filter(|path| may_have_hidden_owner(*path)) else { return false };
+            let mut releases = self.request.subject.releases.iter();
+            let is_beside_release = releases.any(|release| Some(release.namespace.as_str()) == path.namespace);
+            let is_beside_owner =
+                namespaces_of_owners.contains(&path.namespace) || namespaces_of_owners.contains(&None);
+
+            let may_be_installed = is_beside_release && self.request.lists(&step.key);
+            let may_be_owned = is_beside_owner && differing.returns();
+            differing.objects().next().is_none() && (may_be_installed || may_be_owned)
+        };
+        self.objects.iter().map(is_doubtful).collect()
     }
 
     /// Whether the object's controller could create it again only empty.
@@ -335,8 +418,12 @@ impl<'a> Draft<'a> {
                 self.review.existing.push(step.key.clone());
             }
             if skip != Some(Skip::HiddenFinalizers) && is_superseded(&self.plan, &step, &self.values)? {
-                self.review.superseded.insert(step.key.clone());
+                self.review.superseded.insert(step.key.clone(), self.plan.point_of(&step));
             }
+        }
+
+        if skip.is_none() && manner != Manner::Leave && is_declared_workload(resource) {
+            self.expect(&step)?;
         }
 
         // The garbage collector deletes what a leaving object controls.
@@ -360,4 +447,9 @@ impl<'a> Draft<'a> {
         }
         Ok(())
     }
+}
+
+/// Whether people or operators declare objects of the resource to keep Pods running.
+fn is_declared_workload(resource: &str) -> bool {
+    WORKLOADS.contains(&resource) && !ROLLOUT_HISTORY.contains(&resource)
 }

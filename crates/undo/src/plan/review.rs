@@ -14,8 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Review {
     /// Keys that were created again since the earlier point. They are left.
     pub existing: Vec<Box<[u8]>>,
-    /// The Kubernetes objects that the plan leaves, although a newer object with other content has their name.
-    pub superseded: BTreeSet<Box<[u8]>>,
+    /// The Kubernetes objects that the plan leaves, although a newer object with other content has their name. Each has a
+    /// revision with its earlier content.
+    pub superseded: BTreeMap<Box<[u8]>, Revision>,
+    /// The plan has Kubernetes objects, but the losses that went with them could not be read.
+    pub lacks_losses: bool,
     /// The objects whose addresses, volumes or Pods cannot be checked, because a value is opaque.
     pub unchecked: BTreeSet<Box<[u8]>>,
     /// The workloads that must have Pods again, each with the number that were available.

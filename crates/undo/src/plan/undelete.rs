@@ -9,7 +9,7 @@ use super::value::Manner;
 use super::{Action, Skip, Step, UndoPlan, aftermath};
 use crate::deletions::Deletion;
 use crate::deletions::facts::Facts;
-use crate::deletions::loss::{End, Losses};
+use crate::deletions::loss::{End, Loss, Losses};
 use crate::history::earlier::{LostKeys, ValueSource};
 use crate::kubernetes::controllers::is_transient;
 use crate::kubernetes::helm::Release;
@@ -17,8 +17,8 @@ use crate::kubernetes::object::Object;
 use crate::kubernetes::selection::{Scope, Selection, common_prefix_length};
 use crate::kubernetes::subject::Subject;
 use crate::kubernetes::volume::{RETAIN, Volume};
-use crate::kubernetes::workload::{WORKLOADS, is_running_job};
-use crate::kubernetes::{CLAIMS, EVENTS, KeyPath, PODS, VOLUMES, has_kubernetes_prefix};
+use crate::kubernetes::workload::{WORKLOADS, may_be_running_job};
+use crate::kubernetes::{CLAIMS, EVENTS, JOBS, KeyPath, PODS, VOLUMES, has_kubernetes_prefix};
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{State, Values, Version};
@@ -75,6 +75,10 @@ pub async fn plan_undelete<C: CurrentState>(
             None => aftermath::review_point(losses, request.subject, &plan, &values, source, &mut review).await?,
         }
     }
+
+    let has_gap = |losses: &Losses| !losses.omitted.is_empty() && losses.range.first.revision > plan.at.revision;
+    let has_objects = plan.steps.iter().any(|step| plan.layout.path(&step.key).is_some());
+    review.lacks_losses = has_objects && request.deletions.is_none() && request.losses.is_none_or(has_gap);
     Ok(Planned { plan, values, review })
 }
 
@@ -91,8 +95,8 @@ struct Undeleter<'a> {
     workloads: BTreeMap<Box<[u8]>, Version>,
     /// Those of `workloads` that the cluster has. They may lack their Pods, although the plan does not write them.
     live_workloads: Vec<Box<[u8]>>,
-    /// The Jobs that are known to have been lost before they finished.
-    interrupted_jobs: HashSet<&'a [u8]>,
+    /// The Jobs that are known not to have finished between their earlier version and their loss.
+    unrepeated_jobs: HashSet<&'a [u8]>,
     /// The earlier state's namespaces and definitions.
     earlier_containers: BTreeSet<Vec<u8>>,
     /// The UIDs of the cluster's objects.
@@ -114,6 +118,11 @@ impl<'a> Undeleter<'a> {
         let all_losses = request.losses.iter().flat_map(|losses| &losses.all);
         let later_losses = all_losses.filter(|loss| loss.began.revision > earlier.at.revision);
         let lost_later: HashSet<&[u8]> = later_losses.clone().map(|loss| &loss.key[..]).collect();
+        let is_unrepeated_job = |loss: &&Loss| {
+            let last_version = loss.intact.zip(earlier.keys.get(&loss.key));
+            let is_unchanged = last_version.is_some_and(|(last, version)| last.position == version.position);
+            loss.facts.is_running_job || (is_unchanged && layout.resource(&loss.key) == JOBS)
+        };
 
         let mut undeleter = Self {
             request,
@@ -123,7 +132,7 @@ impl<'a> Undeleter<'a> {
             overwrites: vec![],
             workloads: BTreeMap::new(),
             live_workloads: vec![],
-            interrupted_jobs: later_losses.filter(|loss| loss.facts.is_running_job).map(|loss| &loss.key[..]).collect(),
+            unrepeated_jobs: later_losses.filter(is_unrepeated_job).map(|loss| &loss.key[..]).collect(),
             earlier_containers: earlier
                 .keys
                 .keys()
@@ -392,8 +401,8 @@ impl<'a> Undeleter<'a> {
                 continue;
             }
 
-            let starts_job = step.action() == Action::Create && is_running_job(layout.resource(&step.key), &value);
-            if starts_job && !self.interrupted_jobs.contains(&step.key[..]) && !subject.names(&step.key) {
+            let starts_job = step.action() == Action::Create && may_be_running_job(layout.resource(&step.key), &value);
+            if starts_job && !self.unrepeated_jobs.contains(&step.key[..]) && !subject.names(&step.key) {
                 plan.skipped.push((step, Skip::MayHaveRun));
                 continue;
             }
@@ -423,7 +432,7 @@ impl<'a> Undeleter<'a> {
         }
         for step in &self.overwrites {
             if is_superseded(plan, step, values)? {
-                review.superseded.insert(step.key.clone());
+                review.superseded.insert(step.key.clone(), plan.point_of(step));
             }
         }
 

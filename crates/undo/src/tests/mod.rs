@@ -6,6 +6,7 @@ mod generated;
 mod objects;
 mod ownership;
 mod reverts;
+mod secrets;
 mod volumes;
 
 use super::deletions::Deletion;
@@ -14,7 +15,9 @@ use super::plan::UndoPlan;
 use crate::history::index::{Builder, Index};
 use crate::kubernetes::selection::{Scope, Selection};
 use crate::kubernetes::subject::Subject;
+use crate::plan::Skip;
 use crate::plan::cluster::Planned;
+use crate::plan::revert::Revert;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use netsy_backup::scan::Batch;
@@ -24,6 +27,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const ROOT: &str = "/registry/";
+const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:";
 
 /// A history of one change for each revision. Keys are given without `ROOT`.
 #[derive(Default)]
@@ -110,6 +114,13 @@ impl History {
         self.append(Mutation::Delete { key: format!("{ROOT}{key}").into() });
     }
 
+    /// Deletes the object, and creates another of the same name.
+    fn recreate(&mut self, key: &str, fields: Value) {
+        self.delete(key);
+        self.create(key, fields);
+        self.patch(key, json!({ "metadata": { "uid": "newer" } }));
+    }
+
     /// Deletes the keys in one revision.
     fn delete_at_once(&mut self, keys: &[&str]) {
         let revision = Revision(self.revision().0 + 1);
@@ -144,7 +155,14 @@ impl History {
 
     fn revert(&self, subject: &Subject, to: Revision) -> Planned {
         let at = Moment { revision: to, time: UnixMillis(0) };
-        self.index().preview_revert(subject, at, &Progress::default()).unwrap()
+        self.index().preview_revert(Revert { subject, only: None }, at, &Progress::default()).unwrap()
+    }
+
+    /// Plans a revert with `--changed-in`, for revisions that wrote these keys.
+    fn revert_only(&self, subject: &Subject, to: Revision, keys: &[&str]) -> Planned {
+        let only = keys.iter().map(|key| format!("{ROOT}{key}").into_bytes().into()).collect();
+        let at = Moment { revision: to, time: UnixMillis(0) };
+        self.index().preview_revert(Revert { subject, only: Some(&only) }, at, &Progress::default()).unwrap()
     }
 
     fn undelete_to(&self, subject: &Subject, to: Revision) -> Planned {
@@ -192,6 +210,14 @@ fn short(key: &[u8]) -> &str {
 
 fn keys_of(plan: &UndoPlan) -> Vec<&str> {
     plan.steps.iter().map(|step| short(&step.key)).collect()
+}
+
+fn skipped(plan: &UndoPlan) -> Vec<(&str, Skip)> {
+    plan.skipped.iter().map(|(step, skip)| (short(&step.key), skip.clone())).collect()
+}
+
+fn shortened<'a>(keys: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<&'a str> {
+    keys.into_iter().map(|key| short(key)).collect()
 }
 
 /// Each step as `VERB KEY`.

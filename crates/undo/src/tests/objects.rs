@@ -2,27 +2,15 @@
 
 use super::*;
 use crate::kubernetes::decode;
+use crate::kubernetes::frame::tests::compressed;
 use crate::kubernetes::lifecycle::Exit;
 use crate::kubernetes::protobuf::tests::{envelope, message};
 use crate::kubernetes::workload::Workload;
-use crate::plan::Skip;
 
 const WEB: &str = "deployments/shop/web";
-const ENCRYPTED: &str = "k8s:enc:aescbc:v1:key:";
 
 fn shop() -> Subject {
     namespaces(&["shop"])
-}
-
-fn shortened<'a>(keys: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<&'a str> {
-    keys.into_iter().map(|key| short(key)).collect()
-}
-
-/// Deletes the object, and creates another of the same name.
-fn recreate(history: &mut History, key: &str, fields: Value) {
-    history.delete(key);
-    history.create(key, fields);
-    history.patch(key, json!({ "metadata": { "uid": "newer" } }));
 }
 
 #[test]
@@ -92,7 +80,7 @@ fn a_newer_object_is_replaced_but_a_newer_namespace_is_only_updated() {
     history.create_all(&[WEB, "serviceaccounts/shop/default"]);
     let point = history.revision();
     for key in ["namespaces/shop", WEB, "serviceaccounts/shop/default"] {
-        recreate(&mut history, key, json!({}));
+        history.recreate(key, json!({}));
     }
 
     let planned = history.revert(&shop(), point);
@@ -195,6 +183,79 @@ fn a_job_that_finished_after_the_point_does_not_run_again() {
 }
 
 #[test]
+fn a_job_that_may_have_finished_neither_replaces_a_newer_one_nor_returns_encrypted() {
+    let mut history = History::default();
+    let [newer, terminating, encrypted] = ["jobs/shop/a", "jobs/shop/b", "jobs/shop/c"];
+    history.create_all(&[newer, terminating]);
+    history.put(encrypted, format!("{ENCRYPTED}running").into());
+    let point = history.revision();
+    history.put(encrypted, format!("{ENCRYPTED}finished").into());
+    history.recreate(newer, json!({}));
+    history.patch(terminating, json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } }));
+    history.mark(terminating);
+    history.delete(encrypted);
+
+    let plan = history.revert(&shop(), point).plan;
+    assert_eq!(skipped(&plan), [newer, terminating, encrypted].map(|key| (key, Skip::MayHaveRun)));
+    assert!(skipped(&history.undelete_to(&shop(), point).plan).contains(&(encrypted, Skip::MayHaveRun)));
+    assert_eq!(writes(&history.undelete(&shop()))[encrypted], format!("{ENCRYPTED}finished"));
+}
+
+#[test]
+fn a_revert_of_a_custom_resource_expects_the_workloads_of_its_operator() {
+    let mut history = History::default();
+    let [db, shard] = ["example.com/dbs/shop/pg", "example.com/shards/shop/pg"];
+    let [changed, deleted] = ["statefulsets/shop/pg", "statefulsets/shop/proxy"];
+    history.create_all(&[db]);
+    history.create_controlled(shard, db);
+    for key in [changed, deleted] {
+        history.create_controlled(key, shard);
+        history.patch(key, json!({ "status": { "availableReplicas": 1 } }));
+    }
+    let point = history.revision();
+    for key in [db, shard, changed] {
+        history.patch(key, json!({ "spec": { "replicas": 0 } }));
+    }
+    history.delete(deleted);
+
+    for planned in [history.revert(&shop(), point), history.revert_only(&named(db), point, &[db])] {
+        assert_eq!(keys_of(&planned.plan), [db]);
+        assert_eq!(Vec::from_iter(planned.plan.followers().into_keys().map(short)), [changed, deleted]);
+        assert_eq!(shortened(planned.review.workloads.keys()), [changed, deleted]);
+    }
+
+    // After the revert, the operator has not acted.
+    history.create(db, json!({ "metadata": { "generation": 3 } }));
+    for subject in [shop(), named(db)] {
+        let planned = history.revert(&subject, point);
+        assert!(planned.plan.steps.is_empty());
+        assert_eq!(shortened(planned.review.workloads.keys()), [changed, deleted]);
+    }
+}
+
+#[test]
+fn compressed_objects_have_the_same_plans_and_checks() {
+    let mut history = History::default();
+    history.create(WEB, json!({ "status": { "availableReplicas": 2 } }));
+    history.create_controlled("replicasets/shop/web", WEB);
+    history.create_controlled("pods/shop/web", "replicasets/shop/web");
+    let point = history.revision();
+    for key in [WEB, "replicasets/shop/web", "pods/shop/web"] {
+        history.delete(key);
+    }
+    for row in &mut history.rows {
+        if let Mutation::Put { value, .. } = &mut row.mutation {
+            *value = compressed(value).into();
+        }
+    }
+
+    for planned in [history.undelete(&named(WEB)), history.revert(&named(WEB), point)] {
+        assert_eq!(keys_of(&planned.plan), [WEB, "replicasets/shop/web"]);
+        assert_eq!(Vec::from_iter(planned.review.workloads.into_values()), [2]);
+    }
+}
+
+#[test]
 fn a_second_run_still_expects_the_workloads() {
     let mut history = History::default();
     let other = "deployments/other/web";
@@ -242,7 +303,7 @@ fn an_undelete_reports_a_newer_namespace_or_default_account_that_lacks_something
         for key in keys {
             history.create(key, json!({ "metadata": { "uid": "newer" } }));
         }
-        assert_eq!(shortened(&history.undelete(&shop()).review.superseded), expected);
+        assert_eq!(shortened(history.undelete(&shop()).review.superseded.keys()), expected);
     }
 }
 
@@ -299,7 +360,7 @@ fn an_undelete_reports_only_the_newer_objects_with_other_content() {
 
     let planned = history.undelete(&shop());
     assert_eq!(keys_of(&planned.plan), [WEB]);
-    assert_eq!(shortened(&planned.review.superseded), ["secrets/shop/encrypted", "secrets/shop/regenerated"]);
+    assert_eq!(shortened(planned.review.superseded.keys()), ["secrets/shop/encrypted", "secrets/shop/regenerated"]);
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn a_revert_does_not_pretend_that_a_deleted_disk_is_back() {
     assert_eq!(planned.review.claims.len(), 1);
 }
 
-fn install(history: &mut History, key: &str, release: &str) {
+pub(super) fn install(history: &mut History, key: &str, release: &str) {
     let annotations = json!({ "meta.helm.sh/release-name": release, "meta.helm.sh/release-namespace": "shop" });
     history.create(key, json!({ "metadata": { "annotations": annotations } }));
 }
@@ -74,7 +74,7 @@ fn status(status: &str) -> Value {
     json!({ "metadata": { "labels": { "status": status } } })
 }
 
-fn release(name: &str) -> Subject {
+pub(super) fn release(name: &str) -> Subject {
     let releases = vec![Release { namespace: "shop".to_owned(), name: name.to_owned() }];
     Subject { releases, ..namespaces(&[]) }
 }

@@ -1,6 +1,5 @@
 use super::volumes::{CLAIM, VOLUME, bind};
 use super::*;
-use crate::plan::Skip;
 
 fn kept(plan: &UndoPlan) -> Vec<&str> {
     plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).map(|(step, _)| short(&step.key)).collect()
@@ -109,4 +108,49 @@ fn a_volume_whose_disk_was_deleted_returns_only_if_it_is_named() {
     assert_eq!(keys_of(&plan), [CLAIM]);
     assert!(matches!(&plan.skipped[..], [(_, Skip::DiskDeleted)]));
     assert_eq!(keys_of(&history.revert(&named(VOLUME), point).plan), [VOLUME]);
+}
+
+#[test]
+fn the_reversal_of_a_revert_returns_what_kubernetes_deleted_for_it() {
+    let mut history = History::default();
+    let [db, password, other] = ["example.com/dbs/shop/db", "secrets/shop/password", "configmaps/shop/other"];
+    history.create_all(&["namespaces/shop", db, other, "namespaces/new", "configmaps/new/a", "pods/new/bare"]);
+    history.create_controlled(password, db);
+    let point = history.revision();
+    for key in [db, password, other, "configmaps/new/a", "pods/new/bare", "namespaces/new"] {
+        history.delete(key);
+    }
+
+    let plan = history.revert_only(&namespaces(&["shop", "new"]), point, &[db, "namespaces/new"]).plan;
+    assert_eq!(keys_of(&plan), ["configmaps/new/a", db, "namespaces/new", "pods/new/bare", password]);
+}
+
+#[test]
+fn the_reversal_of_an_undelete_keeps_the_namespace_of_an_object_that_others_have_created() {
+    let mut history = History::default();
+    history.create_all(&["configmaps/other/old"]);
+    let point = history.revision();
+    let undeleted = ["configmaps/shop/back", "namespaces/shop"];
+    history.create_all(&undeleted);
+    history.create_all(&["serviceaccounts/shop/default"]);
+    assert_eq!(keys_of(&history.revert_only(&namespaces(&["shop"]), point, &undeleted).plan), undeleted);
+
+    history.create_all(&["configmaps/shop/theirs"]);
+    let plan = history.revert_only(&namespaces(&["shop"]), point, &undeleted).plan;
+    assert_eq!(keys_of(&plan), ["configmaps/shop/back"]);
+    assert_eq!(skipped(&plan), [("namespaces/shop", Skip::HoldsExcluded)]);
+}
+
+#[test]
+fn a_revert_of_an_owner_reports_a_newer_claim_in_place_of_the_one_that_it_owned() {
+    let mut history = History::default();
+    let set = "statefulsets/shop/pg";
+    history.create_all(&[set]);
+    bind(&mut history, "Retain");
+    history.patch(CLAIM, json!({ "metadata": { "ownerReferences": [{ "uid": set }] } }));
+    let point = history.revision();
+    history.delete(set);
+    history.recreate(CLAIM, json!({}));
+
+    assert_eq!(shortened(history.revert(&named(set), point).review.claims.keys()), [CLAIM]);
 }

@@ -14,8 +14,8 @@ use netsy_api::printable::escaped;
 use netsy_backup::{Moment, utc};
 use netsy_runtime::progress::Progress;
 use netsy_undo::{
-    Action, Deletion, Difference, Index, Inverse, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection,
-    Subject,
+    Action, Deletion, Difference, Index, Inverse, Layout, Object, Part, Planned, Record, Revert, Revisions, Scope,
+    Selection, Subject,
 };
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -299,7 +299,7 @@ impl History {
         if *is_revert {
             let subject =
                 Subject::new(Selection { scopes: vec![scope.clone()], excluded: vec![] }, self.layout.clone());
-            let planned = self.index.preview_revert(&subject, at, progress)?;
+            let planned = self.index.preview_revert(Revert { subject: &subject, only: None }, at, progress)?;
             return Ok(Preview { planned, command: self.commands.revert(scope, *to) });
         }
 

@@ -7,6 +7,7 @@ use crate::command::source::shell::{Commands, kubectl};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, ensure};
+use netsy_api::ids::Revision;
 use netsy_api::printable::escaped;
 use netsy_undo::{ClaimFault, ExpectedClaim, Layout, Prepared, Review, Rollout, Scope, Shortfall, Skip, UndoPlan};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +78,11 @@ impl Recovery {
 
         let failed = faults.len() + shortfalls.len();
         ensure!(failed == 0, "{} not recovered: see above", count(failed, "object"));
+        ensure!(
+            !review.lacks_losses,
+            "the history after the point is incomplete, so it is not known whether the objects' dependents are back: \
+             run `netsy revert --dry-run` with the same selection and point, which lists what is still missing"
+        );
         if !self.workloads.is_empty() {
             say(&format!("{} available.\n", count(self.workloads.len(), "workload")))?;
         }
@@ -86,19 +92,19 @@ impl Recovery {
 
 /// The objects that no write of a key can recover, each with what to do.
 fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Commands) -> Vec<(&'a [u8], String)> {
-    let point = plan.at.revision;
-    let mut faults = vec![];
-    for key in &review.superseded {
+    let keep_or_revert = |key: &[u8], point: Revision| {
         let revert = commands.revert(&Scope::Key(key.to_vec()), point).unwrap_or_default();
-        let fault = format!(
-            "it exists again, and its content is not known to be what the other objects were using. To keep it, pass \
-             it to --exclude. To get the earlier content: {revert}"
-        );
-        faults.push((&key[..], fault));
+        format!("To keep it, pass it to --exclude. To get the earlier content: {revert}")
+    };
+
+    let mut faults = vec![];
+    for (key, point) in &review.superseded {
+        let fault = "it exists again, and its content is not known to be what the other objects were using";
+        faults.push((&key[..], format!("{fault}. {}", keep_or_revert(key, *point))));
     }
 
     for key in &review.missing {
-        let undelete = commands.undelete(&Scope::Key(key.clone()), point).unwrap_or_default();
+        let undelete = commands.undelete(&Scope::Key(key.clone()), plan.at.revision).unwrap_or_default();
         faults.push((
             &key[..],
             format!("objects of the plan belong to it, but it was deleted. To get it back: {undelete}"),
@@ -106,7 +112,9 @@ fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Comma
     }
 
     for (step, skip) in &plan.skipped {
+        let point = plan.point_of(step);
         let fault = match skip {
+            Skip::HiddenOwner => format!("{}. {}", report::reason(skip), keep_or_revert(&step.key, point)),
             Skip::AddressTaken { .. } => format!(
                 "{}. Remove that field from its manifest, and pass the rest to `kubectl apply -f -`. To get the \
                  manifest: {}",

@@ -21,11 +21,13 @@ pub fn reason(skip: &Skip) -> String {
         Skip::LeaseEnded => "its lease has ended".to_owned(),
         Skip::Leased => "it was attached to a lease, like a lock: name the key to write it".to_owned(),
         Skip::HoldsVolume => "a disk may depend on it: name the key to write it".to_owned(),
-        Skip::HoldsExcluded => "Kubernetes would delete an excluded object with it".to_owned(),
-        Skip::NamedHolder => "Kubernetes would delete a claim or an excluded object with it".to_owned(),
+        Skip::HoldsExcluded => "Kubernetes would delete an unselected object with it".to_owned(),
+        Skip::NamedHolder => "Kubernetes would delete a claim or an unselected object with it".to_owned(),
         Skip::DiskDeleted => "its reclaim policy deletes its disk: name the key if the disk exists".to_owned(),
         Skip::MayHaveRun => "it may have finished since: name the key to run it again".to_owned(),
         Skip::Controlled => "its controller manages it: name the key to write it".to_owned(),
+        Skip::FollowsOwner => "its controller changes it after its owner".to_owned(),
+        Skip::HiddenOwner => "it may belong to the selection, but its value does not decode".to_owned(),
         Skip::HiddenFinalizers => {
             "it must be deleted, but its value does not decode, and may have finalizers".to_owned()
         }
@@ -36,8 +38,9 @@ pub fn reason(skip: &Skip) -> String {
     }
 }
 
-fn keys<K: AsRef<[u8]>>(keys: &std::collections::BTreeSet<K>) -> Option<String> {
-    (!keys.is_empty()).then(|| listed(keys.iter().map(|key| text(key.as_ref()))))
+fn keys(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Option<String> {
+    let names: Vec<String> = keys.into_iter().map(|key| text(key.as_ref())).collect();
+    (!names.is_empty()).then(|| listed(names.into_iter()))
 }
 
 /// Why Kubernetes would delete the plan's objects again.
@@ -93,6 +96,7 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
     let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
     let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
     let kept = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).count();
+    let doubtful = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HiddenOwner);
     let later = "leave out --to to get the keys as they were just before their deletion";
     let all = [
         keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
@@ -105,8 +109,11 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
                 listed(owners)
             )
         }),
-        keys(&review.superseded)
+        keys(review.superseded.keys())
             .map(|keys| format!("the plan leaves {keys}, created again with other content, so the command will fail")),
+        keys(doubtful.map(|(step, _)| &step.key))
+            .map(|keys| format!("the plan leaves {keys}, whose owner is hidden, so the command will fail: name it, or exclude it")),
+        review.lacks_losses.then(|| "the plan may lack what its objects owned, so the command will fail".to_owned()),
         keys(&review.unchecked)
             .map(|keys| format!("{keys} cannot be checked, because a value does not decode, so the command will fail")),
         (taken > 0).then(|| {

@@ -168,9 +168,8 @@ async fn undelete_fails_and_names_each_claim_whose_disk_is_in_danger() {
     // An undelete of a prefix revives nothing.
     let arguments = ["undelete", "--prefix", &claim(""), "--to", &point.to_string(), "--yes"];
     let refusal = on(&nodes, &arguments).unwrap_err();
-    for expected in
-        ["shop/released\" was released", "shop/gone\" was deleted", "shop/used\" is terminating", "3 claims"]
-    {
+    let faults = ["shop/released\" was released", "shop/gone\" was deleted", "shop/used\" is terminating"];
+    for expected in faults.into_iter().chain(["3 claims", "not the contents of their disks"]) {
         assert!(refusal.contains(expected), "{expected}: {refusal}");
     }
     assert!(client.get(claim("retained")).await.is_some());

@@ -106,6 +106,53 @@ async fn a_regenerated_password_fails_the_undelete_and_its_remedy_works() {
 }
 
 #[tokio::test]
+async fn an_undelete_of_objects_fails_if_it_cannot_read_what_went_with_them() {
+    let (nodes, client) = started(1, "").await;
+    let plain = "/app/plain";
+    client.put(plain, "value").await;
+    let point = client.put(WEB, object("web", json!({}))).await.to_string();
+    client.put("later", "value").await;
+    client.delete_range(netsy_e2e::ops::delete_range("/", "0")).await.unwrap();
+
+    let copy = nodes.directory().join("backup");
+    backup(&nodes, &copy).unwrap();
+    flip_a_bit(files(&copy.join("log")).iter().max().unwrap());
+    let endpoints = nodes.endpoints();
+    let undelete =
+        |key| run(&["undelete", key, "--yes", "--to", &point, "--bucket", &text(&copy), "--endpoints", &endpoints]);
+
+    undelete(plain).unwrap();
+    let failure = undelete(WEB).unwrap_err();
+    assert!(failure.contains("whether the objects' dependents are back"), "{failure}");
+    assert!(client.get(WEB).await.is_some());
+}
+
+#[tokio::test]
+async fn a_revert_of_a_custom_resource_fails_until_its_operator_has_followed() {
+    let (nodes, client) = started(1, "").await;
+    let db = "/registry/example.com/dbs/shop/pg";
+    let database = |replicas: u8| object("pg", json!({ "spec": { "replicas": replicas } }));
+    let web = |replicas: u8| {
+        let metadata = json!({ "ownerReferences": [{ "uid": "pg", "controller": true }] });
+        let status = json!({ "replicas": replicas, "availableReplicas": replicas, "updatedReplicas": replicas });
+        object("web", json!({ "metadata": metadata, "spec": { "replicas": replicas }, "status": status }))
+    };
+    client.put(db, database(2)).await;
+    let point = client.put(WEB, web(2)).await.to_string();
+    client.put(db, database(0)).await;
+    client.put(WEB, web(0)).await;
+
+    let failure = on(&nodes, &["revert", db, "--yes", "--wait=0s", "--to", &point]).unwrap_err();
+    assert!(failure.contains(&format!("not recovered: \"{WEB}\": it has no Pods")), "{failure}");
+
+    client.put(db, database(0)).await;
+    let revert = start(&nodes, &["revert", db, "--to", &point]);
+    wait_for("the update", async || read(&client, db).await["spec"]["replicas"] == 2).await;
+    client.put(WEB, web(2)).await;
+    assert!(succeeds(revert).await.contains("1 workload available."));
+}
+
+#[tokio::test]
 async fn a_workload_that_does_not_recover_fails_the_command() {
     let (nodes, client) = started(1, "").await;
     let web = |generation: u8, image: &str, status: Value| {
