@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Undoes the mistakes that oracle.sh does not generate, in a busy Kubernetes cluster, and opens the ui on them. See README.md.
 #
-# Usage: conformance/kubernetes/incidents.sh [NAME...]   two-teams, selection, volumes-late, volumes-gone; default: all
+# Usage: conformance/kubernetes/incidents.sh [NAME...]   two-teams, selection, reversal, volumes-late, volumes-gone; default: all
 #        NETSY_BIN=PATH                                  the netsy binary; default: target/debug/netsy
 # shellcheck disable=SC2329 # Functions are called through `check`.
 set -euo pipefail
@@ -220,7 +220,7 @@ list() {
 listed() { jq -er "$1" "$dir/listed"; }
 
 # confirm COMMAND: runs a command that netsy has printed. Its output is kept in the file `undelete.log`.
-confirm() { echo "$1" && bash -c "${1/undelete/undelete --yes}" 2>&1 | tee -a "$dir/undelete.log"; }
+confirm() { echo "$1" && bash -c "$(sed -E 's/^netsy [a-z]+/& --yes/' <<<"$1")" 2>&1 | tee -a "$dir/undelete.log"; }
 
 run_listed() { confirm "$(listed .command)"; }
 
@@ -286,6 +286,23 @@ trial_selection() {
   check_objects && check "$name: helm upgrade works" upgrades
 }
 
+install_namespace() { manifest 'global("v1"; "Namespace"; "shop"), app("web", "api")' | create && is_running --selector=app=web; }
+
+reverse() { confirm "$(sed -n 's/^To undo this: //p' "$dir/undelete.log" | tail -n 1)"; }
+
+keeps_newer_object() { in_shop get configmap newer && prints '' in_shop get deployments --ignore-not-found; }
+
+trial_reversal() {
+  check "$name: another team deletes a Secret" revoke before || return
+  began="$(revision)"
+  check "$name: the team's objects are installed" install_namespace && objects >"$dir/before" || return
+  check "$name: a revert removes the namespace" confirm "netsy revert --namespace shop --to $began" || return
+  check "$name: the command that undoes the revert succeeds" reverse && check_objects || return
+  check "$name: the team creates a ConfigMap" in_shop create configmap newer || return
+  check "$name: the command that undoes that undo succeeds" reverse || return
+  check "$name: it has kept the ConfigMap and its namespace" keeps_newer_object
+}
+
 succeeded() { cat "$dir/undelete.log" && ((status == 0)); }
 
 was_named() { ! succeeded && grep -F "the volume \"/registry/persistentvolumes/$1\"" "$dir/undelete.log"; }
@@ -331,4 +348,4 @@ trial() {
 }
 
 PATH="$("$root/scripts/tools.sh" helm | tail -n 1)/bin:$PATH"
-run_trials 'two-teams selection volumes-late volumes-gone' "$@"
+run_trials 'two-teams selection reversal volumes-late volumes-gone' "$@"

@@ -41,6 +41,10 @@ trial() {
   check "$name: netsy, the API server and the controllers start" start_cluster || return
   play "${seeds[@]:first:seeds_per_cluster}" || report "FAIL $name: the oracle exited before it had judged every incident"
   echo "$(count '^ok   seed ') of $(count '^[a-zA-Z]* *seed ') incidents passed, and $(count ': recovered$') recovered without a manual step"
+
+  local is_last=$((first + seeds_per_cluster >= ${#seeds[@]}))
+  ((is_last && ${#seeds[@]} >= 20)) || return 0
+  check "at least 90 % of the incidents recovered" test $(($(count ': recovered$') * 10)) -ge $((${#seeds[@]} * 9))
 }
 
 need python3
