@@ -31,7 +31,7 @@ pub struct Shortfall<'a> {
     pub available_earlier: u64,
     /// `None` if the object is gone, or opaque.
     pub now: Option<Workload>,
-    /// Its controller must first create it, or change its spec.
+    /// If it is gone, its controller may yet create it again.
     follows_owner: bool,
 }
 
@@ -103,10 +103,6 @@ impl Shortfall<'_> {
     }
 
     fn has_ended(&self) -> bool {
-        let Some(now) = &self.now else { return false };
-
-        // Until its controller has acted, it may want fewer Pods than it should.
-        let is_awaited = self.follows_owner && now.desired < self.available_earlier;
-        !is_awaited && now.has_recovered(self.available_earlier)
+        self.now.as_ref().is_some_and(|now| now.has_recovered(self.available_earlier))
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Loss {
     pub(crate) is_inferred: bool,
     /// The index of the loss that set this one off.
     pub(crate) cause: Option<usize>,
+    /// Encryption hides the owner, so the order of the changes had to tell the cause.
+    pub(crate) is_cause_inferred: bool,
     /// The key exists at the end of the history, with this object or another.
     pub(crate) exists: bool,
 }

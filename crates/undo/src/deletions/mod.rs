@@ -340,6 +340,11 @@ impl Loss {
     /// The revision whose version of the key an undelete writes, for a deletion that began just after `before`. `None`
     /// if the key was created only during the deletion, as by a controller that was not deleted yet.
     fn point_in(&self, before: Revision, root: &Self) -> Option<Revision> {
+        // It may be a stranger to the root, and have changed since.
+        if self.is_cause_inferred {
+            return Some(Revision(self.began.revision.0 - 1));
+        }
+
         let before_root = Revision(root.began.revision.0 - 1);
         let is_set_off = self.cause.is_some();
         let point = if self.created > before && is_set_off { before_root } else { before };

@@ -6,10 +6,12 @@ use super::loss::{End, Loss, root_of};
 use crate::kubernetes::helm::Release;
 use crate::kubernetes::{KeyPath, Layout, PLAIN_DATA};
 use netsy_api::ids::UnixMillis;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 /// A controller replaces a missing Secret within this time.
 const REGENERATION_MS_MAX: i64 = 60_000;
+/// Bounds the search for an owner. So many go at once only with their CRD or namespace, which selects them all.
+const OWNERS_PER_NAMESPACE_MAX: usize = 256;
 
 /// The lost Secrets whose controller was intact. They are routine, unless something shows that the controller did not
 /// delete them.
@@ -55,7 +57,7 @@ impl ControlledSecrets {
 #[derive(Default)]
 pub(super) struct PossibleOwners {
     /// The indexes of the losses, oldest first. A cluster-scoped owner is under the empty name.
-    by_namespace: HashMap<String, Vec<usize>>,
+    by_namespace: HashMap<String, VecDeque<usize>>,
     /// For each root, when it last set off a loss.
     active_at: HashMap<usize, UnixMillis>,
 }
@@ -72,7 +74,11 @@ impl PossibleOwners {
         let Some(path) = layout.path(&loss.key) else { return };
         let is_readable = loss.facts.uid.is_some();
         if is_readable && !loss.is_routine && (path.is_custom() || loss.facts.is_installed) {
-            self.by_namespace.entry(path.namespace.unwrap_or_default().to_owned()).or_default().push(index);
+            let owners = self.by_namespace.entry(path.namespace.unwrap_or_default().to_owned()).or_default();
+            if owners.len() == OWNERS_PER_NAMESPACE_MAX {
+                owners.pop_front();
+            }
+            owners.push_back(index);
         }
     }
 
@@ -81,7 +87,9 @@ impl PossibleOwners {
     pub(super) fn cause_of(&mut self, loss: &Loss, layout: &Layout, losses: &[Loss]) -> Option<usize> {
         let path = layout.path(&loss.key).filter(|path| loss.facts.is_encrypted && may_have_hidden_owner(*path))?;
         let is_under_way = |index: &usize| {
-            let own = losses[*index].last.time;
+            // The status of a terminating object may change for as long as its finalizer is stuck.
+            let owner = &losses[*index];
+            let own = if owner.end == End::Deleted { owner.last.time } else { owner.began.time };
             let of_tree = self.active_at.get(&root_of(losses, *index)).copied().unwrap_or(own);
             loss.began.time.0 - own.0.max(of_tree.0) <= BURST_GAP_MS
         };

@@ -266,6 +266,7 @@ impl<'a> Tracker<'a> {
             is_routine: false,
             is_inferred: false,
             cause: None,
+            is_cause_inferred: false,
             exists: false,
         };
         self.propose(loss, cause.ended_lease(None).is_some());
@@ -368,7 +369,10 @@ impl<'a> Tracker<'a> {
         loss.is_routine = self.is_routine(&loss, has_lease);
         if !loss.is_routine {
             loss.cause = loss.cause.or(self.parent_loss(loss.facts));
-            loss.cause = loss.cause.or_else(|| self.possible_owners.cause_of(&loss, layout, &self.losses));
+            if loss.cause.is_none() {
+                loss.cause = self.possible_owners.cause_of(&loss, layout, &self.losses);
+                loss.is_cause_inferred = loss.cause.is_some();
+            }
             self.last_loss_at = Some(loss.last.time);
         }
 
@@ -470,6 +474,7 @@ fn new_loss(key: &[u8], life: &Life, at: Moment, end: End, writer: &Writer) -> L
         is_routine: false,
         is_inferred: false,
         cause: None,
+        is_cause_inferred: false,
         exists: false,
     }
 }

@@ -54,9 +54,10 @@ impl Workload {
         Some(Self { is_observed, desired, existing, available, updated, outdated, failure })
     }
 
-    /// Whether as many Pods are available as earlier, or all that are desired now, and no rollout is under way.
+    /// Whether as many Pods are available as earlier, or all that are desired now but at least one, and no rollout is
+    /// under way.
     pub(crate) fn has_recovered(&self, available_earlier: u64) -> bool {
-        self.is_observed && self.available >= available_earlier.min(self.desired) && self.outdated == 0
+        self.is_observed && self.available >= available_earlier.min(self.desired.max(1)) && self.outdated == 0
     }
 }
 
@@ -83,12 +84,14 @@ pub(crate) fn lacks_pods(resource: &str, value: &[u8]) -> bool {
 }
 
 /// Whether the Pod is the StatefulSet's, of another version than the wanted one, and not ready. The controller waits for
-/// such a Pod to become ready before it replaces it, so a broken version stays.
+/// such a Pod to become ready before it replaces it, so a broken version stays. Any other rollout than an automatic one
+/// is in somebody else's hands.
 pub(crate) fn blocks_rollout(pod: &Value, stateful_set: &Value) -> bool {
     let owners = list(&pod["metadata"]["ownerReferences"]);
     let is_own = owners.iter().any(|owner| owner["uid"] == stateful_set["metadata"]["uid"]);
     let is_outdated = pod["metadata"]["labels"]["controller-revision-hash"] != stateful_set["status"]["updateRevision"];
-    is_own && is_outdated && holding(pod, "Ready").is_none()
+    let is_automatic = replaces_all_pods(STATEFUL_SETS, &stateful_set["spec"]);
+    is_automatic && is_own && is_outdated && holding(pod, "Ready").is_none()
 }
 
 /// Whether Kubernetes deletes the Job some time after it has finished.

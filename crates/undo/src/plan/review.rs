@@ -17,6 +17,8 @@ pub struct Review {
     /// The Kubernetes objects that the plan leaves, although a newer object with other content has their name. Each has a
     /// revision with its earlier content.
     pub superseded: BTreeMap<Box<[u8]>, Revision>,
+    /// The objects that the plan skips for their [hidden owners](super::Skip::HiddenOwner), each with the plan's point.
+    pub hidden_owners: BTreeMap<Box<[u8]>, Revision>,
     /// The plan has Kubernetes objects, but the losses that went with them could not be read.
     pub lacks_losses: bool,
     /// The objects whose addresses, volumes or Pods cannot be checked, because a value is opaque.

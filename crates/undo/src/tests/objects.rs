@@ -5,7 +5,7 @@ use crate::kubernetes::decode;
 use crate::kubernetes::frame::tests::compressed;
 use crate::kubernetes::lifecycle::Exit;
 use crate::kubernetes::protobuf::tests::{envelope, message};
-use crate::kubernetes::workload::Workload;
+use crate::kubernetes::workload::{Workload, blocks_rollout};
 
 const WEB: &str = "deployments/shop/web";
 
@@ -288,6 +288,9 @@ fn only_a_rollout_that_needs_nobody_must_finish() {
         let object = json!({ "apiVersion": "v1", "kind": "K", "metadata": {}, "spec": spec, "status": status });
         let workload = Workload::of(resource, object.to_string().as_bytes()).unwrap();
         assert_eq!(workload.has_recovered(1), has_recovered, "{resource} {spec}");
+
+        let pod = json!({ "metadata": { "labels": { "controller-revision-hash": "old" }, "ownerReferences": [{}] } });
+        assert!(resource != "statefulsets" || blocks_rollout(&pod, &object) != has_recovered, "{spec}");
     }
 }
 

@@ -106,6 +106,30 @@ fn an_encrypted_secret_returns_with_the_custom_resource_whose_deletion_took_it()
     let doubtful = [PASSWORD, cache_password, TOKEN].map(|key| (key, Skip::HiddenOwner));
     assert_eq!(skipped(&history.revert(&named(DB), point).plan), doubtful);
     assert_eq!(skipped(&history.revert(&namespaces(&["shop"]), point).plan), []);
+
+    // A second run, once the first has written the owner.
+    history.create(DB, json!({ "status": "new" }));
+    assert_eq!(skipped(&history.revert(&named(DB), point).plan), doubtful);
+}
+
+#[test]
+fn an_encrypted_secret_returns_as_it_was_lost_even_beside_a_stuck_finalizer() {
+    for (has_ended, deletions) in [(false, 2), (true, 1)] {
+        let mut history = History::default();
+        history.create_all(&[DB]);
+        encrypt(&mut history, TOKEN, "old");
+        history.mark(DB);
+        history.pause(600);
+        encrypt(&mut history, TOKEN, "rotated");
+        history.patch(DB, json!({ "status": "waiting" }));
+        if has_ended {
+            history.delete(DB);
+        }
+        history.delete(TOKEN);
+
+        assert_eq!(history.deletions().len(), deletions);
+        assert_eq!(writes(&history.undelete(&named(TOKEN)))[TOKEN], format!("{ENCRYPTED}rotated"));
+    }
 }
 
 #[test]
@@ -121,6 +145,7 @@ fn the_encrypted_secret_of_a_release_is_undeleted_with_it_and_reported_by_a_reve
     encrypt(&mut history, TOKEN, "new");
     let mut subject = release("web");
     assert_eq!(skipped(&history.revert(&subject, point).plan), [(TOKEN, Skip::HiddenOwner)]);
+    assert_eq!(keys_of(&history.revert_only(&subject, point, &[TOKEN]).plan), [TOKEN]);
     subject.selection.excluded.push(format!("{ROOT}{TOKEN}").into());
     assert_eq!(skipped(&history.revert(&subject, point).plan), []);
 

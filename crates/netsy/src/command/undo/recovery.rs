@@ -18,6 +18,8 @@ pub struct Recovery {
     pub claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
     workloads: BTreeMap<Box<[u8]>, u64>,
     unchecked: BTreeSet<Box<[u8]>>,
+    hidden_owners: BTreeMap<Box<[u8]>, Revision>,
+    lacks_losses: bool,
 }
 
 impl Recovery {
@@ -25,6 +27,8 @@ impl Recovery {
         self.claims.extend(review.claims.clone());
         self.workloads.extend(review.workloads.clone());
         self.unchecked.extend(review.unchecked.clone());
+        self.hidden_owners.extend(review.hidden_owners.clone());
+        self.lacks_losses |= review.lacks_losses;
     }
 
     /// Reports and returns the claims that are terminating, or lack their volumes.
@@ -54,7 +58,9 @@ impl Recovery {
         revived: &BTreeSet<Box<[u8]>>,
     ) -> anyhow::Result<()> {
         let plan = &prepared.plan;
-        let mut faults = left_to_operator(plan, review, &undo.commands());
+        let commands = undo.commands();
+        let mut faults = left_to_operator(plan, review, &commands);
+        faults.extend(self.hidden_owners.iter().map(|(key, point)| (&key[..], hidden_owner(key, *point, &commands))));
         faults.extend(self.unchecked.iter().map(|key| (&key[..], undecodable(key, &plan.layout))));
 
         // These need the operator now, and may be why a workload has no Pods.
@@ -79,9 +85,10 @@ impl Recovery {
         let failed = faults.len() + shortfalls.len();
         ensure!(failed == 0, "{} not recovered: see above", count(failed, "object"));
         ensure!(
-            !review.lacks_losses,
+            !self.lacks_losses,
             "the history after the point is incomplete, so it is not known whether the objects' dependents are back: \
-             run `netsy revert --dry-run` with the same selection and point, which lists what is still missing"
+             `netsy revert --dry-run --to {} --namespace NAME` lists what their namespace still lacks",
+            plan.at.revision
         );
         if !self.workloads.is_empty() {
             say(&format!("{} available.\n", count(self.workloads.len(), "workload")))?;
@@ -92,15 +99,14 @@ impl Recovery {
 
 /// The objects that no write of a key can recover, each with what to do.
 fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Commands) -> Vec<(&'a [u8], String)> {
-    let keep_or_revert = |key: &[u8], point: Revision| {
-        let revert = commands.revert(&Scope::Key(key.to_vec()), point).unwrap_or_default();
-        format!("To keep it, pass it to --exclude. To get the earlier content: {revert}")
-    };
-
     let mut faults = vec![];
     for (key, point) in &review.superseded {
-        let fault = "it exists again, and its content is not known to be what the other objects were using";
-        faults.push((&key[..], format!("{fault}. {}", keep_or_revert(key, *point))));
+        let revert = commands.revert(&Scope::Key(key.to_vec()), *point).unwrap_or_default();
+        let fault = format!(
+            "it exists again, and its content is not known to be what the other objects were using. To keep it, pass \
+             it to --exclude. To get the earlier content: {revert}"
+        );
+        faults.push((&key[..], fault));
     }
 
     for key in &review.missing {
@@ -114,7 +120,6 @@ fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Comma
     for (step, skip) in &plan.skipped {
         let point = plan.point_of(step);
         let fault = match skip {
-            Skip::HiddenOwner => format!("{}. {}", report::reason(skip), keep_or_revert(&step.key, point)),
             Skip::AddressTaken { .. } => format!(
                 "{}. Remove that field from its manifest, and pass the rest to `kubectl apply -f -`. To get the \
                  manifest: {}",
@@ -141,6 +146,11 @@ fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Comma
         faults.push((&step.key[..], fault));
     }
     faults
+}
+
+fn hidden_owner(key: &[u8], point: Revision, commands: &Commands) -> String {
+    let revert = commands.revert(&Scope::Key(key.to_vec()), point).unwrap_or_default();
+    format!("{}. To leave it, pass it to --exclude. To revert it too: {revert}", report::reason(&Skip::HiddenOwner))
 }
 
 fn undecodable(key: &[u8], layout: &Layout) -> String {

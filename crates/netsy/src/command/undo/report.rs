@@ -96,7 +96,6 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
     let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
     let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
     let kept = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).count();
-    let doubtful = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HiddenOwner);
     let later = "leave out --to to get the keys as they were just before their deletion";
     let all = [
         keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
@@ -111,7 +110,7 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
         }),
         keys(review.superseded.keys())
             .map(|keys| format!("the plan leaves {keys}, created again with other content, so the command will fail")),
-        keys(doubtful.map(|(step, _)| &step.key))
+        keys(review.hidden_owners.keys())
             .map(|keys| format!("the plan leaves {keys}, whose owner is hidden, so the command will fail: name it, or exclude it")),
         review.lacks_losses.then(|| "the plan may lack what its objects owned, so the command will fail".to_owned()),
         keys(&review.unchecked)

@@ -131,7 +131,8 @@ async fn an_undelete_of_objects_fails_if_it_cannot_read_what_went_with_them() {
 async fn a_revert_of_a_custom_resource_fails_until_its_operator_has_followed() {
     let (nodes, client) = started(1, "").await;
     let db = "/registry/example.com/dbs/shop/pg";
-    let database = |replicas: u8| object("pg", json!({ "spec": { "replicas": replicas } }));
+    let database =
+        |replicas: u8| object("pg", json!({ "metadata": { "generation": 1 }, "spec": { "replicas": replicas } }));
     let web = |replicas: u8| {
         let metadata = json!({ "ownerReferences": [{ "uid": "pg", "controller": true }] });
         let status = json!({ "replicas": replicas, "availableReplicas": replicas, "updatedReplicas": replicas });
@@ -142,8 +143,10 @@ async fn a_revert_of_a_custom_resource_fails_until_its_operator_has_followed() {
     client.put(db, database(0)).await;
     client.put(WEB, web(0)).await;
 
-    let failure = on(&nodes, &["revert", db, "--yes", "--wait=0s", "--to", &point]).unwrap_err();
-    assert!(failure.contains(&format!("not recovered: \"{WEB}\": it has no Pods")), "{failure}");
+    for _ in 0..2 {
+        let failure = on(&nodes, &["revert", db, "--yes", "--wait=0s", "--to", &point]).unwrap_err();
+        assert!(failure.contains(&format!("not recovered: \"{WEB}\": it has no Pods")), "{failure}");
+    }
 
     client.put(db, database(0)).await;
     let revert = start(&nodes, &["revert", db, "--to", &point]);

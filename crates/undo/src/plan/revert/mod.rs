@@ -1,26 +1,25 @@
 //! Plans a revert: the writes that give the selected keys their earlier state. Of a Kubernetes object, that is only
 //! what people have declared.
 
-use super::claims::ClaimReview;
-use super::cluster::{self, CurrentState, Planned};
-use super::differing::{Differing, is_superseded};
-use super::kept::Kept;
-use super::planner::Planner;
-use super::review::Review;
-use super::value::Manner;
-use super::{Skip, Step, UndoPlan};
-use crate::deletions::secrets::may_have_hidden_owner;
+mod links;
+
 use crate::history::earlier::ValueSource;
 use crate::kubernetes::controllers::{ROLLOUT_HISTORY, is_always_transient};
-use crate::kubernetes::helm::Release;
 use crate::kubernetes::selection::{Scope, Selection};
 use crate::kubernetes::subject::Subject;
-use crate::kubernetes::volume::Volume;
 use crate::kubernetes::workload::WORKLOADS;
-use crate::kubernetes::{CLAIMS, KeyPath, PLAIN_DATA, PODS, VOLUMES};
+use crate::kubernetes::{CLAIMS, KeyPath, PODS, VOLUMES};
+use crate::plan::claims::ClaimReview;
+use crate::plan::cluster::{self, CurrentState, Planned};
+use crate::plan::differing::{Differing, is_superseded};
+use crate::plan::kept::Kept;
+use crate::plan::planner::Planner;
+use crate::plan::review::Review;
+use crate::plan::value::Manner;
+use crate::plan::{Skip, Step, UndoPlan};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{State, Values};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
 /// What to revert.
@@ -183,7 +182,7 @@ impl<'a> Draft<'a> {
         let updated = |index: usize| written[index] && self.objects[index].1.manner == Some(Manner::Update);
         let followers = self.workloads_of(updated);
         let owned = self.workloads_of(|index| selected[index]);
-        let doubtful = self.with_hidden_owners(&written);
+        let doubtful = self.with_hidden_owners(&selected, &written);
         let returning_containers = self.returning_containers(&selected, &skips);
         self.review.missing = self.missing_containers(&written);
 
@@ -203,7 +202,10 @@ impl<'a> Draft<'a> {
                     self.plan.skipped.push((step, Skip::FollowsOwner));
                 }
                 Some(manner) if is_reported => self.leave_out(step, manner, skips[index].take())?,
-                Some(_) if doubtful[index] => self.plan.skipped.push((step, Skip::HiddenOwner)),
+                Some(_) if doubtful[index] => {
+                    self.review.hidden_owners.insert(step.key.clone(), self.plan.at.revision);
+                    self.plan.skipped.push((step, Skip::HiddenOwner));
+                }
                 _ if differing.earlier.is_some_and(|earlier| earlier.is_being_deleted) => {}
                 // It may have lost its Pods, or an earlier command may have left it without.
                 _ if is_reported || owned[index] => self.expect(&step)?,
@@ -215,23 +217,6 @@ impl<'a> Draft<'a> {
         self.add_surviving_claims(&returning_containers);
         self.claims.finish(&self.plan, None, &mut self.review);
         Ok(Planned { plan: self.plan, values: self.values, review: self.review })
-    }
-
-    /// For each object, whether it is in the subject or in a selected Helm release. A namespace selects the releases
-    /// whose records it reverts.
-    fn selected(&self) -> Vec<bool> {
-        let request = self.request;
-        let subject = request.subject;
-        let changed = self.objects.iter().filter(|(step, own)| own.manner.is_some() && request.lists(&step.key));
-        let records = changed.filter_map(|(step, _)| Release::of_record(subject.path_in_namespaces(&step.key)?));
-        let releases: BTreeSet<Release> = records.chain(subject.releases.iter().cloned()).collect();
-
-        let is_selected = |(step, differing): &(Step, Differing)| {
-            let mut own_releases = differing.objects().filter_map(|object| object.release.as_ref());
-            let is_installed = own_releases.any(|release| releases.contains(release));
-            request.lists(&step.key) && (subject.contains(&step.key) || is_installed)
-        };
-        self.objects.iter().map(is_selected).collect()
     }
 
     /// Why the step must not be written, even if its object is selected.
@@ -295,118 +280,6 @@ impl<'a> Draft<'a> {
     fn is_in(&self, containers: &HashSet<Vec<u8>>, key: &[u8]) -> bool {
         let layout = &self.plan.layout;
         layout.path(key).is_some_and(|path| layout.containers(path).any(|key| containers.contains(&key)))
-    }
-
-    /// For each object, whether its step is written unless it has a skip. Those are the selected objects that people
-    /// declare, and whatever went with an object that returns.
-    fn reached(&self, selected: &[bool], skips: &[Option<Skip>]) -> io::Result<Vec<bool>> {
-        let containers = self.returning_containers(selected, skips);
-        let lost = self.objects.iter().filter(|(_, differing)| differing.returns());
-        let lost_uids: HashSet<&str> = lost.filter_map(|(_, own)| Some(own.earlier.as_ref()?.uid.as_str())).collect();
-
-        let mut pending = vec![];
-        let mut dependents: HashMap<String, Vec<usize>> = HashMap::new();
-        for (index, (step, differing)) in self.objects.iter().enumerate() {
-            if differing.manner.is_none() {
-                continue;
-            }
-
-            let parents = self.parents(step, differing)?;
-            let has_lost_parent = parents.iter().any(|parent| lost_uids.contains(parent.as_str()));
-            let went_with_container = differing.returns() && self.is_in(&containers, &step.key);
-            let is_lost_data = differing.manner == Some(Manner::Restore) && self.holds_data(step);
-            let returns_by_itself = !has_lost_parent && (went_with_container || (selected[index] && is_lost_data));
-
-            let is_declared = !differing.has_controller() || self.request.subject.names(&step.key);
-            if returns_by_itself || (selected[index] && is_declared) {
-                pending.push(index);
-            }
-            for parent in parents {
-                dependents.entry(parent).or_default().push(index);
-            }
-        }
-
-        let mut reached = vec![false; self.objects.len()];
-        while let Some(index) = pending.pop() {
-            reached[index] = true;
-            let (_, differing) = &self.objects[index];
-            if let Some(object) = &differing.earlier
-                && differing.returns()
-                && skips[index].is_none()
-            {
-                pending.extend(dependents.remove(&object.uid).unwrap_or_default());
-            }
-        }
-        Ok(reached)
-    }
-
-    /// For each object, whether it is a workload that one of these owners controlled, directly or through others.
-    fn workloads_of(&self, is_owner: impl Fn(usize) -> bool) -> Vec<bool> {
-        let mut pending = vec![];
-        let mut dependents: HashMap<&str, Vec<(usize, &str)>> = HashMap::new();
-        for (index, (_, differing)) in self.objects.iter().enumerate() {
-            let Some(earlier) = differing.earlier.as_ref().filter(|earlier| !earlier.is_being_deleted) else {
-                continue;
-            };
-            pending.extend(is_owner(index).then_some(earlier.uid.as_str()));
-            if let Some(controller) = earlier.controller() {
-                dependents.entry(&controller.uid).or_default().push((index, &earlier.uid));
-            }
-        }
-
-        let mut workloads = vec![false; self.objects.len()];
-        while let Some(owner) = pending.pop() {
-            for (index, uid) in dependents.remove(owner).unwrap_or_default() {
-                workloads[index] = is_declared_workload(self.plan.layout.resource(&self.objects[index].0.key));
-                pending.push(uid);
-            }
-        }
-        workloads
-    }
-
-    /// For each object, whether encryption hides if it belongs to a selected release, or to a custom resource that
-    /// returns.
-    fn with_hidden_owners(&self, written: &[bool]) -> Vec<bool> {
-        let layout = &self.plan.layout;
-        let mut namespaces_of_owners = HashSet::new();
-        for ((step, differing), is_written) in self.objects.iter().zip(written) {
-            if *is_written && differing.returns() && self.is_custom(step) {
-                namespaces_of_owners.insert(layout.namespace(&step.key));
-            }
-        }
-
-        let is_doubtful = |(step, differing): &(Step, Differing)| {
-            let Some(path) = layout.path(&step.key).filter(|path| may_have_hidden_owner(*path)) else { return false };
-            let mut releases = self.request.subject.releases.iter();
-            let is_beside_release = releases.any(|release| Some(release.namespace.as_str()) == path.namespace);
-            let is_beside_owner =
-                namespaces_of_owners.contains(&path.namespace) || namespaces_of_owners.contains(&None);
-
-            let may_be_installed = is_beside_release && self.request.lists(&step.key);
-            let may_be_owned = is_beside_owner && differing.returns();
-            differing.objects().next().is_none() && (may_be_installed || may_be_owned)
-        };
-        self.objects.iter().map(is_doubtful).collect()
-    }
-
-    /// Whether the object's controller could create it again only empty.
-    fn holds_data(&self, step: &Step) -> bool {
-        let resource = self.plan.layout.resource(&step.key);
-        resource == CLAIMS || PLAIN_DATA.contains(&resource)
-    }
-
-    /// The UIDs of the objects with which a lost object returns.
-    fn parents(&self, step: &Step, differing: &Differing) -> io::Result<Vec<String>> {
-        let (Some(wanted), Some(earlier), true) = (&step.wanted, &differing.earlier, differing.returns()) else {
-            return Ok(vec![]);
-        };
-        let mut parents: Vec<String> = earlier.owners.iter().map(|owner| owner.uid.clone()).collect();
-
-        if self.plan.layout.resource(&step.key) == VOLUMES {
-            parents.extend(Volume::of(&self.values.get(wanted)?).map(|volume| volume.holder));
-        }
-        parents.retain(|parent| !parent.is_empty());
-        Ok(parents)
     }
 
     /// Reports a selected object whose step is not written.
