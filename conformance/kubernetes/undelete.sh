@@ -144,7 +144,7 @@ recipe() {
 # netsy cannot check the Pods, volumes and addresses of encrypted objects. A Secret or a ConfigMap has none.
 recipe_names_unchecked() {
   ! recipe && grep '^not recovered: .* could not be checked' "$dir/$shop.log" | cut -d '"' -f 2 | sort |
-    diff - <(printf '/registry/%s\n' {deployments,services/specs}/"$shop"/{web,api,cart} statefulsets/"$shop"/{pg,redis} \
+    diff - <(printf '/registry/%s\n' {deployments,jobs,services/specs}/"$shop"/{web,api,cart} statefulsets/"$shop"/{pg,redis} \
       persistentvolumeclaims/"$shop"/data-{pg,redis}-{0,1} | sort)
 }
 

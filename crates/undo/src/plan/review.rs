@@ -6,7 +6,7 @@ use crate::deletions::Deletion;
 use crate::kubernetes::object::{Object, Owner};
 use crate::kubernetes::selection::Scope;
 use crate::kubernetes::workload::{WORKLOADS, Workload};
-use crate::kubernetes::{CLAIMS, REPLICA_SETS, SERVICES, VOLUMES};
+use crate::kubernetes::{CLAIMS, JOBS, REPLICA_SETS, SERVICES, VOLUMES};
 use netsy_api::ids::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,7 @@ impl Review {
     /// Notes what must hold in the end for an object that returns or is updated.
     pub(crate) fn expect(&mut self, key: &[u8], resource: &str, earlier: &[u8]) {
         let is_workload = WORKLOADS.contains(&resource);
-        if !is_workload && ![SERVICES, CLAIMS, VOLUMES].contains(&resource) {
+        if !is_workload && ![SERVICES, CLAIMS, VOLUMES, JOBS].contains(&resource) {
             return;
         }
 

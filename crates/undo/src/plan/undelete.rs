@@ -9,7 +9,7 @@ use super::value::Manner;
 use super::{Action, Skip, Step, UndoPlan, aftermath};
 use crate::deletions::Deletion;
 use crate::deletions::facts::Facts;
-use crate::deletions::loss::{End, Loss, Losses};
+use crate::deletions::loss::{End, Losses};
 use crate::history::earlier::{LostKeys, ValueSource};
 use crate::kubernetes::controllers::is_transient;
 use crate::kubernetes::helm::Release;
@@ -18,7 +18,7 @@ use crate::kubernetes::selection::{Scope, Selection, common_prefix_length};
 use crate::kubernetes::subject::Subject;
 use crate::kubernetes::volume::{RETAIN, Volume};
 use crate::kubernetes::workload::{WORKLOADS, may_be_running_job};
-use crate::kubernetes::{CLAIMS, EVENTS, JOBS, KeyPath, PODS, VOLUMES, has_kubernetes_prefix};
+use crate::kubernetes::{CLAIMS, EVENTS, KeyPath, PODS, VOLUMES, has_kubernetes_prefix};
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::{State, Values, Version};
@@ -95,8 +95,8 @@ struct Undeleter<'a> {
     workloads: BTreeMap<Box<[u8]>, Version>,
     /// Those of `workloads` that the cluster has. They may lack their Pods, although the plan does not write them.
     live_workloads: Vec<Box<[u8]>>,
-    /// The Jobs that are known not to have finished between their earlier version and their loss.
-    unrepeated_jobs: HashSet<&'a [u8]>,
+    /// The Jobs that are known to have been lost before they finished.
+    interrupted_jobs: HashSet<&'a [u8]>,
     /// The earlier state's namespaces and definitions.
     earlier_containers: BTreeSet<Vec<u8>>,
     /// The UIDs of the cluster's objects.
@@ -118,11 +118,6 @@ impl<'a> Undeleter<'a> {
         let all_losses = request.losses.iter().flat_map(|losses| &losses.all);
         let later_losses = all_losses.filter(|loss| loss.began.revision > earlier.at.revision);
         let lost_later: HashSet<&[u8]> = later_losses.clone().map(|loss| &loss.key[..]).collect();
-        let is_unrepeated_job = |loss: &&Loss| {
-            let last_version = loss.intact.zip(earlier.keys.get(&loss.key));
-            let is_unchanged = last_version.is_some_and(|(last, version)| last.position == version.position);
-            loss.facts.is_running_job || (is_unchanged && layout.resource(&loss.key) == JOBS)
-        };
 
         let mut undeleter = Self {
             request,
@@ -132,7 +127,7 @@ impl<'a> Undeleter<'a> {
             overwrites: vec![],
             workloads: BTreeMap::new(),
             live_workloads: vec![],
-            unrepeated_jobs: later_losses.filter(is_unrepeated_job).map(|loss| &loss.key[..]).collect(),
+            interrupted_jobs: later_losses.filter(|loss| loss.facts.is_running_job).map(|loss| &loss.key[..]).collect(),
             earlier_containers: earlier
                 .keys
                 .keys()
@@ -401,8 +396,11 @@ impl<'a> Undeleter<'a> {
                 continue;
             }
 
+            // An opaque Job had little time to finish during its deletion, so it returns, and is reported as unchecked.
             let starts_job = step.action() == Action::Create && may_be_running_job(layout.resource(&step.key), &value);
-            if starts_job && !self.unrepeated_jobs.contains(&step.key[..]) && !subject.names(&step.key) {
+            let is_recent = object.is_none() && self.request.deletions.is_some();
+            let resumes_job = is_recent || self.interrupted_jobs.contains(&step.key[..]);
+            if starts_job && !resumes_job && !subject.names(&step.key) {
                 plan.skipped.push((step, Skip::MayHaveRun));
                 continue;
             }

@@ -183,9 +183,11 @@ fn a_job_that_finished_after_the_point_does_not_run_again() {
 }
 
 #[test]
-fn a_job_that_may_have_finished_neither_replaces_a_newer_one_nor_returns_encrypted() {
+fn a_job_that_may_have_finished_neither_replaces_a_newer_one_nor_returns_unchecked() {
     let mut history = History::default();
-    let [newer, terminating, encrypted] = ["jobs/shop/a", "jobs/shop/b", "jobs/shop/c"];
+    let newer = "jobs/shop/a";
+    let terminating = "jobs/shop/b";
+    let encrypted = "jobs/shop/c";
     history.create_all(&[newer, terminating]);
     history.put(encrypted, format!("{ENCRYPTED}running").into());
     let point = history.revision();
@@ -198,14 +200,19 @@ fn a_job_that_may_have_finished_neither_replaces_a_newer_one_nor_returns_encrypt
     let plan = history.revert(&shop(), point).plan;
     assert_eq!(skipped(&plan), [newer, terminating, encrypted].map(|key| (key, Skip::MayHaveRun)));
     assert!(skipped(&history.undelete_to(&shop(), point).plan).contains(&(encrypted, Skip::MayHaveRun)));
-    assert_eq!(writes(&history.undelete(&shop()))[encrypted], format!("{ENCRYPTED}finished"));
+
+    let planned = history.undelete(&shop());
+    assert_eq!(writes(&planned)[encrypted], format!("{ENCRYPTED}finished"));
+    assert_eq!(shortened(&planned.review.unchecked), [encrypted]);
 }
 
 #[test]
 fn a_revert_of_a_custom_resource_expects_the_workloads_of_its_operator() {
     let mut history = History::default();
-    let [db, shard] = ["example.com/dbs/shop/pg", "example.com/shards/shop/pg"];
-    let [changed, deleted] = ["statefulsets/shop/pg", "statefulsets/shop/proxy"];
+    let db = "example.com/dbs/shop/pg";
+    let shard = "example.com/shards/shop/pg";
+    let changed = "statefulsets/shop/pg";
+    let deleted = "statefulsets/shop/proxy";
     history.create_all(&[db]);
     history.create_controlled(shard, db);
     for key in [changed, deleted] {

@@ -113,7 +113,9 @@ fn a_volume_whose_disk_was_deleted_returns_only_if_it_is_named() {
 #[test]
 fn the_reversal_of_a_revert_returns_what_kubernetes_deleted_for_it() {
     let mut history = History::default();
-    let [db, password, other] = ["example.com/dbs/shop/db", "secrets/shop/password", "configmaps/shop/other"];
+    let db = "example.com/dbs/shop/db";
+    let password = "secrets/shop/password";
+    let other = "configmaps/shop/other";
     history.create_all(&["namespaces/shop", db, other, "namespaces/new", "configmaps/new/a", "pods/new/bare"]);
     history.create_controlled(password, db);
     let point = history.revision();

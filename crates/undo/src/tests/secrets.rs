@@ -76,7 +76,8 @@ fn a_regenerated_secret_has_the_point_of_its_own_deletion() {
 #[test]
 fn an_encrypted_secret_returns_with_the_custom_resource_whose_deletion_took_it() {
     let mut history = History::default();
-    let [cache, cache_password] = ["example.com/dbs/shop/redis", "secrets/shop/redis-password"];
+    let cache = "example.com/dbs/shop/redis";
+    let cache_password = "secrets/shop/redis-password";
     let elsewhere = "secrets/other/pg-password";
     history.create_all(&[DB, cache]);
     history.create_controlled("roles/shop/pg", DB);
@@ -135,7 +136,8 @@ fn an_encrypted_secret_returns_as_it_was_lost_even_beside_a_stuck_finalizer() {
 #[test]
 fn the_encrypted_secret_of_a_release_is_undeleted_with_it_and_reported_by_a_revert() {
     let mut history = History::default();
-    let [record, web] = ["secrets/shop/sh.helm.release.v1.web.v1", "deployments/shop/web"];
+    let record = "secrets/shop/sh.helm.release.v1.web.v1";
+    let web = "deployments/shop/web";
     install(&mut history, web, "web");
     for key in [record, TOKEN] {
         encrypt(&mut history, key, "old");
