@@ -19,7 +19,7 @@ pub struct Review {
     pub superseded: BTreeMap<Box<[u8]>, Revision>,
     /// The objects that the plan skips for their [hidden owners](super::Skip::HiddenOwner), each with the plan's point.
     pub hidden_owners: BTreeMap<Box<[u8]>, Revision>,
-    /// The plan has Kubernetes objects, but the losses that went with them could not be read.
+    /// The selection has Kubernetes objects, but the losses that went with them could not be read.
     pub lacks_losses: bool,
     /// The objects whose addresses, volumes or Pods cannot be checked, because a value is opaque.
     pub unchecked: BTreeSet<Box<[u8]>>,

@@ -65,6 +65,7 @@ pub async fn plan_undelete<C: CurrentState>(
     let until = request.deletions.map_or(plan.at.revision, |(_, lost)| lost.last_point());
     let values = source.values(&puts, until).await?;
 
+    let has_objects = undeleter.selected.keys().any(|key| plan.layout.path(key).is_some());
     let (mut review, claims) = undeleter.finish(&mut plan, &values)?;
     cluster::avoid_hazards(cluster, &mut plan, &values, &mut review).await?;
     claims.finish(&plan, request.losses, &mut review);
@@ -77,7 +78,6 @@ pub async fn plan_undelete<C: CurrentState>(
     }
 
     let has_gap = |losses: &Losses| !losses.omitted.is_empty() && losses.range.first.revision > plan.at.revision;
-    let has_objects = plan.steps.iter().any(|step| plan.layout.path(&step.key).is_some());
     review.lacks_losses = has_objects && request.deletions.is_none() && request.losses.is_none_or(has_gap);
     Ok(Planned { plan, values, review })
 }

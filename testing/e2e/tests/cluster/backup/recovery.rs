@@ -122,9 +122,11 @@ async fn an_undelete_of_objects_fails_if_it_cannot_read_what_went_with_them() {
         |key| run(&["undelete", key, "--yes", "--to", &point, "--bucket", &text(&copy), "--endpoints", &endpoints]);
 
     undelete(plain).unwrap();
-    let failure = undelete(WEB).unwrap_err();
-    assert!(failure.contains("whether the objects' dependents are back"), "{failure}");
-    assert!(client.get(WEB).await.is_some());
+    for _ in 0..2 {
+        let failure = undelete(WEB).unwrap_err();
+        assert!(failure.contains("whether the objects' dependents are back"), "{failure}");
+        assert!(client.get(WEB).await.is_some());
+    }
 }
 
 #[tokio::test]
