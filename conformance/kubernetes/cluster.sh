@@ -15,6 +15,26 @@ revision() { curl --fail --silent --show-error -d '{"key":"AA=="}' $kubernetes_s
 
 create() { kubectl create --validate=false -f -; }
 
+define_dbs() {
+  jq -n '{apiVersion: "apiextensions.k8s.io/v1", kind: "CustomResourceDefinition", metadata: {name: "dbs.example.com"},
+    spec: {group: "example.com", scope: "Namespaced", names: {plural: "dbs", kind: "Db"},
+      versions: [{name: "v1", served: true, storage: true, schema: {openAPIV3Schema: {type: "object"}}}]}}' | create &&
+    within 60 kubectl get dbs
+}
+
+# encryption_flag RESOURCES: prints the flag with which an API server encrypts those.
+encryption_flag() {
+  jq -n --arg resources "$1" --arg secret "$(openssl rand -base64 32)" '{apiVersion: "apiserver.config.k8s.io/v1",
+    kind: "EncryptionConfiguration",
+    resources: [{resources: [$resources], providers: [{aescbc: {keys: [{name: "key", secret: $secret}]}}]}]}' >"$dir/encryption.json" &&
+    echo "--encryption-provider-config=$dir/encryption.json"
+}
+
+has_encrypted_value() {
+  jq -n --arg key "$1" '{key: $key | @base64}' | curl --fail --silent --show-error -d @- $kubernetes_store/v3/kv/range |
+    jq -e '.kvs[0].value | @base64d | startswith("k8s:enc:aescbc:")'
+}
+
 # start_store FLAG...
 start_store() {
   "$binary" etcd --data-dir="$dir/data" "$@" >"$dir/netsy.log" 2>&1 &

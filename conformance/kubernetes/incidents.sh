@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Undoes the mistakes that oracle.sh does not generate, in a busy Kubernetes cluster, and opens the ui on them. See README.md.
 #
-# Usage: conformance/kubernetes/incidents.sh [NAME...]   two-teams, selection, reversal, volumes-late, volumes-gone; default: all
+# Usage: conformance/kubernetes/incidents.sh [NAME...]   two-teams, selection, reversal, secrets, volumes-late, volumes-gone; default: all
 #        NETSY_BIN=PATH                                  the netsy binary; default: target/debug/netsy
 # shellcheck disable=SC2329 # Functions are called through `check`.
 set -euo pipefail
@@ -95,8 +95,10 @@ repeat() {
 }
 
 start_cluster() {
-  # shellcheck disable=SC2119 # Neither needs a flag.
-  start_store && start_kubernetes && mkdir "$dir/disks" && kubectl create namespace ci && kubectl create namespace billing &&
+  local flags=()
+  [[ "$name" != secrets ]] || flags+=("$(encryption_flag secrets)")
+  # shellcheck disable=SC2119 # The store needs no flag.
+  start_store && start_kubernetes "${flags[@]}" && mkdir "$dir/disks" && kubectl create namespace ci && kubectl create namespace billing &&
     within 120 in_ci get serviceaccount default &&
     manifest '{apiVersion: "v1", kind: "Node", metadata: {name: "node"}},
       (object("v1"; "Secret"; "before", "during", "after") | of_team("billing")),
@@ -303,6 +305,47 @@ trial_reversal() {
   check "$name: it has kept the ConfigMap and its namespace" keeps_newer_object
 }
 
+# The garbage collector learns of a new kind only every 30 s, so this first waits until it collects a Db's dependent.
+install_owner() {
+  install_release && define_dbs && create_db probe && in_shop delete db probe && await_collection probe && create_db pg
+}
+
+# create_db NAME: with its password.
+create_db() {
+  manifest "object(\"example.com/v1\"; \"Db\"; \"$1\")" | create &&
+    manifest "object(\"v1\"; \"Secret\"; \"$1-password\") + {stringData: {password: \"$1\"}} |
+      .metadata.ownerReferences = [$(in_shop get db "$1" -o json | jq '{apiVersion, kind, controller: true} + (.metadata | {name, uid})')]" |
+    create
+}
+
+await_collection() { in_shop wait --for=delete --timeout=120s "secret/$1-password"; }
+
+delete_definition() { kubectl delete crd/dbs.example.com && await_collection pg; }
+
+delete_db() { sleep $pause_seconds && began="$(revision)" && in_shop delete db pg && await_collection pg; }
+
+revert_names_password() {
+  ! confirm "netsy revert --namespace shop dbs.example.com/pg --to $began" &&
+    grep '^not recovered: "/registry/secrets/shop/pg-password"' "$dir/undelete.log"
+}
+
+revert_password() { confirm "$(sed -n 's/.*To revert it too: //p' "$dir/undelete.log")"; }
+
+trial_secrets() {
+  make_mistake install_owner delete_definition || return
+  check "$name: undelete --crd succeeds" confirm 'netsy undelete --crd dbs.example.com' || return
+  check "$name: Kubernetes has encrypted the password" has_encrypted_value /registry/secrets/shop/pg-password
+  check_objects || return
+
+  check "$name: the Db is deleted" delete_db || return
+  check "$name: its revert fails, and names the password" revert_names_password || return
+  check "$name: the command that it prints succeeds" revert_password && check_objects || return
+
+  check "$name: the release is uninstalled" uninstall_release || return
+  check "$name: undelete --release succeeds" confirm 'netsy undelete --namespace shop --release shop' || return
+  check_objects && check "$name: helm upgrade works" upgrades
+}
+
 succeeded() { cat "$dir/undelete.log" && ((status == 0)); }
 
 was_named() { ! succeeded && grep -F "the volume \"/registry/persistentvolumes/$1\"" "$dir/undelete.log"; }
@@ -348,4 +391,4 @@ trial() {
 }
 
 PATH="$("$root/scripts/tools.sh" helm | tail -n 1)/bin:$PATH"
-run_trials 'two-teams selection reversal volumes-late volumes-gone' "$@"
+run_trials 'two-teams selection reversal secrets volumes-late volumes-gone' "$@"

@@ -32,17 +32,9 @@ start_members() {
 
 start_cluster() {
   local flags=("--etcd-servers=http://127.0.0.2:2379,http://127.0.0.3:2379" --delete-collection-workers=16)
-  if [[ "$name" == encrypted ]]; then
-    flags+=(--encryption-provider-config="$dir/encryption.json")
-    jq -n --arg secret "$(openssl rand -base64 32)" '{apiVersion: "apiserver.config.k8s.io/v1", kind: "EncryptionConfiguration",
-      resources: [{resources: ["*.*"], providers: [{aescbc: {keys: [{name: "key", secret: $secret}]}}]}]}' >"$dir/encryption.json"
-  fi
+  [[ "$name" != encrypted ]] || flags+=("$(encryption_flag '*.*')")
   start_members && start_kubernetes "${flags[@]}" && kubectl create namespace other &&
-    kubectl create configmap --namespace=other load &&
-    jq -n '{apiVersion: "apiextensions.k8s.io/v1", kind: "CustomResourceDefinition", metadata: {name: "dbs.example.com"},
-      spec: {group: "example.com", scope: "Namespaced", names: {plural: "dbs", kind: "Db"},
-        versions: [{name: "v1", served: true, storage: true, schema: {openAPIV3Schema: {type: "object"}}}]}}' | create &&
-    within 60 kubectl get dbs
+    kubectl create configmap --namespace=other load && define_dbs
 }
 
 # The functions below work on the namespace `shop`, which is a variable because each run has its own.
@@ -103,11 +95,7 @@ fill() {
 }
 
 is_encrypted() {
-  local key
-  for key in "/registry/statefulsets/$shop/pg" "/registry/example.com/dbs/$shop/web"; do
-    jq -n --arg key "$key" '{key: $key | @base64}' | curl --fail --silent --show-error -d @- $kubernetes_store/v3/kv/range |
-      jq -e '.kvs[0].value | @base64d | startswith("k8s:enc:aescbc:")' || return
-  done
+  has_encrypted_value "/registry/statefulsets/$shop/pg" && has_encrypted_value "/registry/example.com/dbs/$shop/web"
 }
 
 # Each object's UID and owners, and each claim's volume. Pods, Endpoints, EndpointSlices and IPAddresses are left out,

@@ -8,6 +8,7 @@ pub(crate) mod facts;
 pub(crate) mod loss;
 pub(crate) mod secrets;
 pub(crate) mod tracker;
+mod uninstalls;
 
 use super::kubernetes::{NAMESPACES, VOLUMES};
 use crate::deletions::container::{STATUS_GAP_MS, SWEEP_GAP_MS};

@@ -5,6 +5,7 @@ use super::container::{Container, STATUS_GAP_MS};
 use super::facts::{Facts, Uid};
 use super::loss::{End, Loss, Losses, Put};
 use super::secrets::{ControlledSecrets, PossibleOwners};
+use super::uninstalls::HiddenUninstalls;
 use crate::kubernetes::subject::Subject;
 use crate::kubernetes::{CLAIMS, PODS, SECRETS, SLICES, VOLUMES};
 use netsy_api::ids::{Revision, UnixMillis};
@@ -74,6 +75,7 @@ pub(crate) struct Tracker<'a> {
     routinely_lost: [HashSet<Uid>; 2],
     controlled_secrets: ControlledSecrets,
     possible_owners: PossibleOwners,
+    hidden_uninstalls: HiddenUninstalls,
     pending: Vec<Pending>,
     losses: Vec<Loss>,
     /// The time of the last loss that was not routine.
@@ -96,6 +98,7 @@ impl<'a> Tracker<'a> {
             routinely_lost: Default::default(),
             controlled_secrets: ControlledSecrets::default(),
             possible_owners: PossibleOwners::default(),
+            hidden_uninstalls: HiddenUninstalls::default(),
             pending: vec![],
             losses: vec![],
             last_loss_at: None,
@@ -176,6 +179,9 @@ impl<'a> Tracker<'a> {
             self.run_starts.insert(hash, at);
         }
 
+        if facts.is_encrypted {
+            self.hidden_uninstalls.add_put(&self.subject.layout, key, at, life.was_updated());
+        }
         if facts.is_released_volume {
             self.releases.insert(key.into(), at.revision);
         }
@@ -370,6 +376,7 @@ impl<'a> Tracker<'a> {
         if !loss.is_routine {
             loss.cause = loss.cause.or(self.parent_loss(loss.facts));
             if loss.cause.is_none() {
+                self.hidden_uninstalls.add_root(layout, &mut loss);
                 loss.cause = self.possible_owners.cause_of(&loss, layout, &self.losses);
                 loss.is_cause_inferred = loss.cause.is_some();
             }

@@ -156,3 +156,64 @@ fn the_encrypted_secret_of_a_release_is_undeleted_with_it_and_reported_by_a_reve
     }
     assert_eq!(keys_of(&history.undelete(&release("web")).plan), [web, record, TOKEN]);
 }
+
+const FIRST: &str = "secrets/shop/sh.helm.release.v1.web.v1";
+const SECOND: &str = "secrets/shop/sh.helm.release.v1.web.v2";
+const WEB: &str = "deployments/shop/web";
+
+/// An upgrade deletes an object too.
+fn upgraded_release() -> History {
+    let mut history = History::default();
+    history.create_all(&["namespaces/shop"]);
+    encrypt(&mut history, FIRST, "deployed");
+    for key in [WEB, "configmaps/shop/outdated", "configmaps/shop/other"] {
+        install(&mut history, key, "web");
+    }
+
+    encrypt(&mut history, SECOND, "pending");
+    history.delete("configmaps/shop/outdated");
+    encrypt(&mut history, FIRST, "superseded");
+    encrypt(&mut history, SECOND, "deployed");
+    history
+}
+
+fn assert_returns_as_deployed(history: &History, subject: &Subject) {
+    let written = writes(&history.undelete(subject));
+    assert!(written.contains_key(WEB), "{written:?}");
+    assert_eq!(written[FIRST], format!("{ENCRYPTED}superseded"));
+    assert_eq!(written[SECOND], format!("{ENCRYPTED}deployed"));
+}
+
+#[test]
+fn an_encrypted_release_returns_as_it_was_before_helm_began_to_uninstall() {
+    for wait_seconds in [0, 30] {
+        let mut history = upgraded_release();
+        history.pause(6);
+        encrypt(&mut history, SECOND, "uninstalling");
+        history.delete(WEB);
+        history.pause(wait_seconds);
+        for key in [FIRST, SECOND] {
+            history.delete(key);
+        }
+        assert_returns_as_deployed(&history, &release("web"));
+    }
+}
+
+#[test]
+fn the_last_write_of_an_upgrade_is_not_taken_for_an_uninstall() {
+    let mut history = upgraded_release();
+    history.pause(6);
+    for key in [WEB, FIRST, SECOND] {
+        history.delete(key);
+    }
+    assert_returns_as_deployed(&history, &release("web"));
+
+    let mut history = upgraded_release();
+    history.delete("configmaps/shop/other");
+    history.pause(6);
+    history.mark("namespaces/shop");
+    for key in [WEB, FIRST, SECOND, "namespaces/shop"] {
+        history.delete(key);
+    }
+    assert_returns_as_deployed(&history, &namespaces(&["shop"]));
+}

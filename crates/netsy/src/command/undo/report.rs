@@ -127,7 +127,8 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
             format!("the plan gives {keys} the reclaim policy Retain, because its claim is not known to exist")
         }),
         keys(&review.encrypted_releases).map(|keys| {
-            format!("the status of the Helm release in {keys} is encrypted: if it is `uninstalling`, run `helm rollback`")
+            format!("the status of the Helm release in {keys} is encrypted: unless `helm status` shows `deployed`, run \
+                 `helm rollback NAME REVISION` with its latest revision")
         }),
         (kept > 0).then(|| format!("the plan keeps {}: claims and volumes, and what they need", count(kept, "key"))),
     ];
