@@ -285,7 +285,7 @@ pub enum Command {
     /// Primary: whether to upload entries immediately (R5 b, R8), or in batches by size and age.
     UploadAtOnce(bool),
     /// Primary: the takeover is complete (R4), and the whole log is committed. The driver applies it, restarts the
-    /// lease timers, responds with `Leading` and accepts requests.
+    /// lease timers, commits any revision bump that is due (R32), responds with `Leading` and accepts requests.
     Lead {
         /// The Primary's term.
         term: Term,

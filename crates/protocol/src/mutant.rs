@@ -199,6 +199,7 @@ mutants! {
     KeptVoteSkipsUpload "section 4: a Primary that stops with its vote leaves acknowledged writes to a successor that may never serve";
     WritesBeforeStatedDurability "R10: a Primary acknowledges writes before the cluster is as durable as a member has stated";
     ResumptionReusesRevisions "R32: a cluster that resumes without any of its disks does not bump the revision";
+    ServesBeforeBump "R32: a Primary serves reads before its revision bump is committed";
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
     AppliedIndexUncapped "R8, driver: a database marks entries as applied that it does not store yet";

@@ -191,6 +191,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::KeptVoteSkipsUpload,
     Mutant::ResumesAfterEmptyDisks,
     Mutant::ResumptionReusesRevisions,
+    Mutant::ServesBeforeBump,
     Mutant::WritesBeforeStatedDurability,
     // In `health.rs`.
     Mutant::HidesUnreconnectablePeer,

@@ -1,7 +1,7 @@
 //! Executes the driver's outputs. Only [`Driver::drain`] calls these methods, one at a time.
 
 use crate::driver::waiting_reads::ReadOutcome;
-use crate::driver::{Context, Driver, Workers};
+use crate::driver::{Context, Driver, Output, Workers};
 use crate::error::{Ended, StopError, Unavailable};
 use crate::host::failpoint;
 use crate::host::observation::Observation;
@@ -134,6 +134,12 @@ impl Driver {
                 log_thread.lead(primary);
             }
         });
+    }
+
+    /// Lets the engine confirm reads for `primary`, and then the node accept its requests.
+    pub(super) fn announce_leading(&self, primary: Arc<Primary>) {
+        self.handle(Event::Leading(primary.term));
+        self.emit(Output::Leading(primary));
     }
 
     pub(super) fn begin_serving(&self, primary: &Arc<Primary>) {

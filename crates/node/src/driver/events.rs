@@ -54,9 +54,12 @@ impl LogEvents for Driver {
         self.handle(Event::DiskFull(full));
     }
 
-    fn leading(&self, primary: Arc<Primary>) {
-        self.handle(Event::Leading(primary.term));
-        self.emit(Output::Leading(primary));
+    fn leading(&self, primary: Arc<Primary>, is_bump_due: bool) {
+        if is_bump_due {
+            self.spawn("revision bump", |driver| async move { driver.serve_after_bump(primary).await });
+        } else {
+            self.announce_leading(primary);
+        }
     }
 
     fn halt(&self, why: String) {

@@ -14,6 +14,7 @@ pub(crate) mod read_index;
 mod registrations;
 mod reports;
 pub(crate) mod requests;
+mod revision_bump;
 pub(crate) mod role;
 #[cfg(test)]
 mod tests;

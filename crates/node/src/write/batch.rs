@@ -86,7 +86,9 @@ impl Evaluator {
         let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
 
         // After a loss of disks, the term's first entry skips the revisions that lost writes may have used.
-        if let Some(to) = self.revision_bump.take() {
+        if let Some(to) = self.revision_bump
+            && self.state.store.read().last_term() < primary.term
+        {
             self.bump_revision(&primary, &mut batch, to);
         }
 

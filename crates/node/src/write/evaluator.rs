@@ -35,7 +35,7 @@ pub(crate) struct Evaluator {
     pub(crate) leading: Option<Arc<Primary>>,
     /// The newest term from which this process has stepped down.
     pub(crate) retired_term: Term,
-    /// Becomes the first entry of the term.
+    /// Becomes the first entry of the term. It stays set, because the batch with that entry may be rolled back.
     pub(crate) revision_bump: Option<Revision>,
 }
 

@@ -93,8 +93,8 @@ pub(crate) trait LogEvents: Send + Sync {
     /// A snapshot is about to replace the database.
     fn installing(&self);
     fn disk_full(&self, full: bool);
-    /// The thread evaluates proposals for `primary` from now on.
-    fn leading(&self, primary: Arc<Primary>);
+    /// The thread evaluates proposals for `primary` from now on. If a revision bump is due, it precedes the first one.
+    fn leading(&self, primary: Arc<Primary>, is_bump_due: bool);
     fn halt(&self, why: String);
 }
 

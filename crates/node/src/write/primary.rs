@@ -27,8 +27,6 @@ pub(crate) struct Primary {
     /// Set when the Primary starts to lead, with the index by which the term has an entry.
     pub(crate) lease_timers: OnceLock<(LeaseTimers, LogIndex)>,
     leads: AtomicBool,
-    /// The term's first entry must be a revision bump.
-    needs_bump: AtomicBool,
     retired: watch::Sender<bool>,
 }
 
@@ -42,26 +40,20 @@ impl Primary {
             needs_entry: Notify::new(),
             lease_timers: OnceLock::new(),
             leads: AtomicBool::new(false),
-            needs_bump: AtomicBool::new(false),
             retired: watch::Sender::new(false),
         })
     }
 
     /// Starts to lead, with the whole log applied through `end`.
-    pub(super) fn begin(&self, end: LogIndex, needs_bump: bool) {
+    pub(super) fn begin(&self, end: LogIndex) {
         self.publisher.begin(end);
         self.window.begin(end);
-        self.needs_bump.store(needs_bump, Ordering::Release);
         self.leads.store(true, Ordering::Release);
     }
 
     /// Whether the term has started to create entries.
     pub(crate) fn leads(&self) -> bool {
         self.leads.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn needs_bump(&self) -> bool {
-        self.needs_bump.load(Ordering::Acquire)
     }
 
     /// How writes are currently committed.

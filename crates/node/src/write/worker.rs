@@ -388,12 +388,12 @@ impl LogWorker {
         }
 
         observe(|| Observation::Leads { term: primary.term, runs: self.db.term_runs().to_vec(), end });
-        primary.begin(end, bump.is_some());
+        primary.begin(end);
         evaluator.leading = Some(primary.clone());
         evaluator.revision_bump = bump;
         drop(evaluator);
 
-        self.driver.leading(primary);
+        self.driver.leading(primary, bump.is_some());
     }
 
     async fn step_down(&mut self, step_down: StepDown) {

@@ -61,7 +61,6 @@ use netsy_api::ids::{LogIndex, Revision, Session, Term};
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
-use netsy_mvcc::WriteRequest;
 use netsy_peer::message_wire::{decode_record, decode_stamps};
 use netsy_protocol::boot::Boot;
 use netsy_protocol::config::{STEADY_AFTER, Settings, Start, Stored};
@@ -352,16 +351,7 @@ async fn run_terms(Node(node): Node) {
     let Components { registry, driver, proposer, leases, bucket_checker, .. } = &*node;
     loop {
         let primary = driver.role().wait_primary().await;
-        let bump = async {
-            // A revision bump is part of the term's first write. This empty write spares it a wait for a client.
-            if primary.needs_bump()
-                && let Err(error) = proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![], now_ms: 0 }).await
-            {
-                tracing::debug!(%error, "the revision bump is left to the next write or the next Primary");
-            }
-        };
         tokio::join!(
-            bump,
             write_no_ops(&primary, driver, proposer),
             leases.run(&primary),
             bucket_checker.run(&primary),

@@ -1,0 +1,40 @@
+//! Delays the start of a term until its revision bump is committed (R12, R32).
+//!
+//! Clients may have seen revisions that were lost with the disks, so a read before the bump would go back in time. Until the
+//! engine hears that the Primary leads, it also neither delegates elections nor transfers leadership.
+
+use crate::driver::Driver;
+use crate::write::primary::Primary;
+use crate::write::proposal::{Change, Proposal};
+use netsy_mvcc::auth::Caller;
+use netsy_runtime::simulation::is_mutant;
+use std::sync::Arc;
+use std::time::Duration;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+impl Driver {
+    /// Commits the revision bump, and then starts to serve, unless the term or the node ends first.
+    pub(super) async fn serve_after_bump(&self, primary: Arc<Primary>) {
+        if is_mutant("ServesBeforeBump") {
+            self.announce_leading(primary.clone());
+        }
+
+        tokio::select! {
+            biased;
+            () = primary.ended() => {}
+            () = self.context.host.wait_ended() => {}
+            () = self.commit_first_write() => self.announce_leading(primary.clone()),
+        }
+    }
+
+    /// Commits a no-op. The evaluator puts the bump before the term's first write.
+    async fn commit_first_write(&self) {
+        loop {
+            let no_op = Proposal::new(Caller::Node, Change::NoOp);
+            let Err(error) = self.workers.log_thread.write(no_op, None, std::future::pending).await else { return };
+            tracing::debug!(%error, "the revision bump was not committed; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
