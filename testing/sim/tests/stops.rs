@@ -145,6 +145,20 @@ fn nothing_is_served_before_the_revision_bump() {
 }
 
 #[test]
+fn a_revision_bump_outlasts_faults_during_the_takeover() {
+    for delay in (0..1_500).step_by(250) {
+        let at = RESTART_AT + delay;
+        let stops = (0..3).map(|node| (at, Fault::Stop { node, down: 1_000 })).collect();
+        let outage = vec![(at, Fault::StoreDown { length: 2_000 })];
+
+        for faults in [stops, outage] {
+            let result = clean(scaled_to_zero(-1, &[wipes(3), faults].concat()));
+            assert_eq!(served_before_bump(&result), 0, "a fault {delay} ms after the restart");
+        }
+    }
+}
+
+#[test]
 fn a_resumption_keeps_the_revision_with_the_disks_or_if_only_the_bucket_commits() {
     for scenario in [scaled_to_zero(-1, &[]), scaled_to_zero(0, &wipes(3))] {
         let result = clean(scenario);

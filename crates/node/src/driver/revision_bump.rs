@@ -1,9 +1,10 @@
-//! Delays the start of a term until its revision bump is committed (R12, R32).
+//! Keeps a new Primary from serving until its revision bump is committed (R12, R32).
 //!
-//! Clients may have seen revisions that were lost with the disks, so a read before the bump would go back in time. Until the
-//! engine hears that the Primary leads, it also neither delegates elections nor transfers leadership.
+//! Clients may have seen revisions that were lost with the disks, so a read before the bump would return an older one. Until
+//! it gets `Leading`, the engine also neither delegates elections nor pauses writes for a leadership transfer.
 
 use crate::driver::Driver;
+use crate::host::clock::boot_millis;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal};
 use netsy_mvcc::auth::Caller;
@@ -22,9 +23,21 @@ impl Driver {
 
         tokio::select! {
             biased;
-            () = primary.ended() => {}
-            () = self.context.host.wait_ended() => {}
-            () = self.commit_first_write() => self.announce_leading(primary.clone()),
+            () = primary.ended() => return,
+            () = self.context.host.wait_ended() => return,
+            () = self.commit_first_write() => {}
+        }
+
+        self.restart_lease_timers(&primary);
+        self.announce_leading(primary);
+    }
+
+    /// Clients could not renew their leases during the wait, so it must not count against them.
+    fn restart_lease_timers(&self, primary: &Primary) {
+        // A step-down retires the Primary before it clears the timers under this lock.
+        let mut store = self.context.state.store.write();
+        if !primary.is_retired() {
+            store.lease_extend_all(boot_millis());
         }
     }
 

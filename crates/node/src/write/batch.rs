@@ -78,7 +78,6 @@ impl Evaluator {
         }
         let primary = self.creating_primary()?;
         self.handle.spacing.lock().record(Instant::now(), self.taken.len(), CpuTimes::read);
-        let mut requests = std::mem::take(&mut self.taken);
 
         // Rows that compaction has released do not count against the quota, so it is only enforced once they are known.
         let enforces_quota = self.local.usage.knows_released();
@@ -89,8 +88,11 @@ impl Evaluator {
         if let Some(to) = self.revision_bump
             && self.state.store.read().last_term() < primary.term
         {
-            self.bump_revision(&primary, &mut batch, to);
+            // No other entry may begin the term, or the bump would no longer be due.
+            batch.entries.push(self.bump_revision(&primary, to)?);
         }
+
+        let mut requests = std::mem::take(&mut self.taken);
 
         // Each round releases the store's lock, so that readers do not wait for the whole batch.
         while batch.bytes < BATCH_BYTES_MAX && !requests.is_empty() {
@@ -180,16 +182,14 @@ impl Evaluator {
         None
     }
 
-    /// Adds the entry that, after a recovery, raises the revision to `to` and compacts all history before it.
-    fn bump_revision(&self, primary: &Primary, batch: &mut Batch, to: Revision) {
+    /// Creates the entry that raises the revision to `to` and compacts all history before it. Halts the node if that fails.
+    fn bump_revision(&self, primary: &Primary, to: Revision) -> Option<(Position, Arc<Entry>)> {
         let applied = super::revision_bump::apply(&mut self.state.store.write(), primary.term, to);
-        match applied {
-            Ok((position, entry)) => {
-                self.state.compactions.push(entry.index, to);
-                batch.entries.push((position, entry));
-            }
-            Err(error) => self.driver.halt(format!("cannot bump the revision: {error}")),
-        }
+        let halt = |error| self.driver.halt(format!("cannot bump the revision: {error}"));
+        let (position, entry) = applied.map_err(halt).ok()?;
+
+        self.state.compactions.push(entry.index, to);
+        Some((position, entry))
     }
 
     /// Authorizes and evaluates one proposal, and adds its entry to the batch.

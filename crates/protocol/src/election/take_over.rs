@@ -366,7 +366,7 @@ impl Engine {
         }
     }
 
-    /// Handles the driver's notice that it has applied the whole log, so that the Primary of `term` may serve reads.
+    /// Handles the driver's response to `Lead`, after which the Primary of `term` may serve reads.
     pub(crate) fn on_leading(&mut self, term: Term) {
         let Some(primary) = &mut self.primary else { return };
         let is_awaited = primary.term == term && primary.phase == Phase::Starting;

@@ -43,7 +43,7 @@ pub(crate) enum Phase {
     LeaseWait,
     /// The voters chose it, and it waits for its no-op, which ends the log, to commit (R17).
     Committing,
-    /// The whole log is committed, and the driver is applying it.
+    /// The inherited log is committed. The driver applies it, and commits any revision bump that is due (R32).
     Starting,
     Ready,
 }
@@ -195,7 +195,7 @@ impl Primary {
         }
     }
 
-    /// Whether the takeover is complete (R4), so that requests and replicas are served.
+    /// Whether the takeover is complete (R4), so that entries may be created and replicas are served.
     pub(crate) fn serves(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Ready)
     }

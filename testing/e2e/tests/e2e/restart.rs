@@ -6,6 +6,7 @@ use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::ops::{self, get, op, prefix, put, txn, watch_all};
 use netsy_e2e::watch::all_short;
 use netsy_e2e::{Client, Options, Server, netsy_only};
+use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// Creates history, deletions, a lease and a compaction. Returns the lease.
@@ -138,6 +139,31 @@ async fn a_graceful_stop_uploads_everything() {
     assert!(revision(&after.header) > before.revision + 1_000_000_000);
     assert_eq!(after.kvs, before.now);
     assert_eq!(client.time_to_live(lease).await.expect("ttl").keys, before.keys_of_lease);
+}
+
+#[tokio::test]
+async fn a_slow_revision_bump_delays_reads_and_costs_leases_no_time() {
+    const EVALUATED: &str = "write.evaluated";
+    const TTL: i64 = 5000;
+    netsy_only!();
+    let mut server = Server::start_with(Options { copies_min: Some(1), ..Options::default() }).await;
+    let granted = Instant::now();
+    let lease = server.client().await.grant(TTL, 0).await;
+    server.stop().await;
+    let before_stop = granted.elapsed();
+
+    server.wipe_local_database();
+    server.process.hold(EVALUATED);
+    server.spawn();
+    server.process.await_held(EVALUATED).await;
+    assert!(server.try_await_ready(Duration::from_secs(3)).await.is_err(), "a read was served before the bump");
+
+    let released = Instant::now();
+    server.process.release(EVALUATED);
+    server.await_ready().await;
+    let left = server.client().await.time_to_live(lease).await.expect("ttl").ttl;
+    let counted_max = (before_stop + released.elapsed()).as_secs() as i64 + 1;
+    assert!(left >= TTL - counted_max, "{left} s are left, after at most {counted_max} s of serving");
 }
 
 #[tokio::test]
