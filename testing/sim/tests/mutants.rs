@@ -120,6 +120,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ElectionForgetsMove,
     Mutant::OutdatedClaimFollowed,
     // In `races/`.
+    Mutant::ServesBeforeBump,
     Mutant::AnyClaimFilled,
     Mutant::OldBucketRefilled,
     Mutant::OldRegistrationRefuses,
@@ -191,7 +192,6 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::KeptVoteSkipsUpload,
     Mutant::ResumesAfterEmptyDisks,
     Mutant::ResumptionReusesRevisions,
-    Mutant::ServesBeforeBump,
     Mutant::WritesBeforeStatedDurability,
     // In `health.rs`.
     Mutant::HidesUnreconnectablePeer,

@@ -109,53 +109,21 @@ fn greatest_revision(result: &RunResult) -> i64 {
     result.history.iter().filter_map(|op| op.done()).map(|done| done.revision).max().expect("a response")
 }
 
+/// The least revision of the linearizable requests that were served after the restart.
+fn least_revision_after_restart(result: &RunResult) -> i64 {
+    let later = result.history.iter().filter(|op| op.returned > RESTART_AT && !op.request.is_serializable());
+    let revisions = later.filter_map(|op| op.done()).map(|done| done.revision);
+    // A response without a header has revision 0.
+    revisions.filter(|revision| *revision > 0).min().expect("a response")
+}
+
 #[test]
 fn a_resumption_without_the_disks_bumps_the_revision() {
     let scenario = scaled_to_zero(-1, &wipes(3));
     let result = clean(scenario.clone());
     assert_eq!(result.count("revision_bumped"), 1);
-    assert!(greatest_revision(&result) > 1_000_000_000);
+    assert!(least_revision_after_restart(&result) > 1_000_000_000);
     assert!(greatest_revision(&run(scenario, Some(Mutant::ResumptionReusesRevisions), false)) < 1_000_000);
-}
-
-/// The linearizable requests that were served after the restart, but before the revision was bumped.
-fn served_before_bump(result: &RunResult) -> usize {
-    let later = result.history.iter().filter(|op| op.returned > RESTART_AT && !op.request.is_serializable());
-    let revisions: Vec<i64> = later.filter_map(|op| op.done()).map(|done| done.revision).collect();
-    assert!(!revisions.is_empty(), "the cluster serves again");
-
-    // A response without a header has revision 0.
-    revisions.iter().filter(|revision| (1..1_000_000_000).contains(*revision)).count()
-}
-
-#[test]
-fn nothing_is_served_before_the_revision_bump() {
-    let resumed = scaled_to_zero(-1, &wipes(3));
-    let recovered = stopped(3, 0, 0, &[wipes(3), vec![(END - 2_000, Fault::Recover)]].concat());
-
-    for scenario in [resumed, recovered] {
-        let with_seed = |seed| Scenario { seed, think_time_max: 40, ..scenario.clone() };
-        let mut served_by_mutant = 0;
-        for seed in 1..=4 {
-            assert_eq!(served_before_bump(&clean(with_seed(seed))), 0, "seed {seed}");
-            served_by_mutant += served_before_bump(&run(with_seed(seed), Some(Mutant::ServesBeforeBump), false));
-        }
-        assert!(served_by_mutant > 0);
-    }
-}
-
-#[test]
-fn a_revision_bump_outlasts_faults_during_the_takeover() {
-    for delay in (0..1_500).step_by(250) {
-        let at = RESTART_AT + delay;
-        let stops = (0..3).map(|node| (at, Fault::Stop { node, down: 1_000 })).collect();
-        let outage = vec![(at, Fault::StoreDown { length: 2_000 })];
-
-        for faults in [stops, outage] {
-            let result = clean(scaled_to_zero(-1, &[wipes(3), faults].concat()));
-            assert_eq!(served_before_bump(&result), 0, "a fault {delay} ms after the restart");
-        }
-    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Races that a script forces, so that they do not depend on a seed.
 
+mod bumps;
 mod compactions;
 mod failovers;
 mod keep_alives;
