@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 impl Driver {
     /// Commits the revision bump, and then starts to serve, unless the term or the node ends first.
     pub(super) async fn serve_after_bump(&self, primary: Arc<Primary>) {
-        if is_mutant("ServesBeforeBump") {
+        if !serving_waits_for_bump() {
             self.announce_leading(primary.clone());
         }
 
@@ -50,4 +50,9 @@ impl Driver {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
+}
+
+/// R32: a Primary serves only once its revision bump is committed.
+fn serving_waits_for_bump() -> bool {
+    !is_mutant("ServesBeforeBump")
 }
