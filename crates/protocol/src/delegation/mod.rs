@@ -317,12 +317,21 @@ impl Engine {
         delegations.report_stored(*now, log, bucket, manifest, config, outbox);
     }
 
+    /// Whether `record` shows that the voters have changed since this node last read the manifest.
+    fn announces_other_voters(&self, record: &DelegationRecord) -> bool {
+        let (Some(delegation), Some(known)) = (&record.delegation, self.manifest.latest()) else { return false };
+        delegation.config_version > known.config_version && delegation.voters != known.voters
+    }
+
     fn on_bucket_request(&mut self, from: NodeId, record: DelegationRecord) {
         let place = record.place();
         let moves = record.moves();
         // A Primary that cannot upload repeats its record, to find a voter that can.
         if place == self.delegations.record.place() {
             self.bucket.seek_write_evidence(self.now);
+        } else if self.announces_other_voters(&record) {
+            // A new voter is ready only once its manifest names it, and the periodic read may be seconds away.
+            self.manifest.refresh(self.now, &mut self.outbox);
         }
         self.merge_record(record);
 

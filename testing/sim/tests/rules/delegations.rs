@@ -145,6 +145,24 @@ fn a_primary_that_the_elector_chose_serves_only_after_its_revocation() {
 }
 
 #[test]
+fn a_delegation_to_other_voters_makes_a_node_read_the_manifest_once() {
+    for (voters, reads) in [(&[1, 2, 0][..], 1), (&[1, 2], 0)] {
+        let mut bench = voter(None, &[1, 2]);
+        bench.advance(100);
+        bench.seen.clear();
+
+        let mut record = delegation(3, voters);
+        record.delegation.as_mut().expect("a delegation").config_version += 1;
+        for _ in 0..2 {
+            bench.delegate(1, DelegationMessage::Store(record.clone()));
+        }
+
+        let is_read = |command: &&Command| matches!(command, Command::Bucket { what: BucketCall::ReadManifest, .. });
+        assert_eq!(bench.seen.iter().filter(is_read).count(), reads, "voters {voters:?}");
+    }
+}
+
+#[test]
 fn a_delegation_needs_an_entry_of_its_term() {
     holds(Mutant::DelegatesWithoutEntry, |mutant| {
         let mut bench = revoked(mutant);
