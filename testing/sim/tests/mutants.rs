@@ -12,23 +12,23 @@ const SEARCHED: u64 = 400;
 const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::BlindManifestWrite, 5),
     (Mutant::CommitQuorumMinusOne, 9),
-    (Mutant::DeposedSendsNewCommit, 1),
+    (Mutant::DeposedSendsNewCommit, 24),
     (Mutant::ForwardAgain, 2),
     (Mutant::GcNewest, 8),
-    (Mutant::LeasedReadBeforeApply, 113),
+    (Mutant::LeasedReadBeforeApply, 41),
     (Mutant::NoSeal, 1),
     (Mutant::NoTailNoTermCheck, 1),
     (Mutant::NoTailUpload, 1),
     (Mutant::OverwriteChunks, 1),
-    (Mutant::OwnRegistrationLooksNewer, 74),
+    (Mutant::OwnRegistrationLooksNewer, 26),
     (Mutant::ProofAlone, 2),
     (Mutant::ReadAcrossInstall, 48),
-    (Mutant::ReadBeforeReady, 2),
+    (Mutant::ReadBeforeReady, 3),
     (Mutant::RecoverByTimer, 12),
     (Mutant::ReplicaAheadOfPrimary, 11),
     (Mutant::RowsGoBeforeLogged, 1),
     (Mutant::SkipOnConflict, 17),
-    (Mutant::SnapshotPastObjectLog, 1),
+    (Mutant::SnapshotPastObjectLog, 2),
 ];
 
 /// Mutants that remove a second line of defence. A script in `races/` forces the race, and shows that the first line holds.
