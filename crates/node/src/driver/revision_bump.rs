@@ -28,17 +28,10 @@ impl Driver {
             () = self.commit_first_write() => {}
         }
 
-        self.restart_lease_timers(&primary);
+        // Clients could not renew their leases during the wait, so it must not count against them. Should the term have
+        // just ended, the timers are unused: only a serving Primary expires leases, and each term restarts them.
+        self.context.state.store.write().lease_extend_all(boot_millis());
         self.announce_leading(primary);
-    }
-
-    /// Clients could not renew their leases during the wait, so it must not count against them.
-    fn restart_lease_timers(&self, primary: &Primary) {
-        // A step-down retires the Primary before it clears the timers under this lock.
-        let mut store = self.context.state.store.write();
-        if !primary.is_retired() {
-            store.lease_extend_all(boot_millis());
-        }
     }
 
     /// Commits a no-op. The evaluator puts the bump before the term's first write.

@@ -88,8 +88,12 @@ impl Evaluator {
         if let Some(to) = self.revision_bump
             && self.state.store.read().last_term() < primary.term
         {
-            // No other entry may begin the term, or the bump would no longer be due.
-            batch.entries.push(self.bump_revision(&primary, to)?);
+            let Some(bump) = self.bump_revision(&primary, to) else {
+                // No other entry may begin the term, or the bump would no longer be due.
+                self.taken.clear();
+                return None;
+            };
+            batch.entries.push(bump);
         }
 
         let mut requests = std::mem::take(&mut self.taken);
