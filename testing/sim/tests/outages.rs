@@ -1,6 +1,8 @@
 //! Where the voters elect, writes continue through failures during a bucket outage. Each run also checks that the bucket
 //! catches up afterwards and restores the same log.
 
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_history::Request;
 use netsy_protocol::delegation::Elections;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
@@ -33,7 +35,10 @@ fn writes_between(result: &RunResult, from: u64, to: u64) -> bool {
 
 /// Whether writes were acknowledged shortly before the faults ended.
 fn recovers(nodes: usize, faults: &[(u64, Fault)]) -> bool {
-    writes_between(&clean(scenario(nodes, faults)), END - 5_000, END)
+    // All the random clients may be waiting for a node that is cut off, so each node also gets a scripted put.
+    let put = |node| PutRequest { key: "k1".into(), value: format!("late {node}").into(), ..PutRequest::default() };
+    let requests = (0..nodes).map(|node| (END - 4_000, node, Request::Put(put(node)))).collect();
+    writes_between(&clean(Scenario { requests, ..scenario(nodes, faults) }), END - 5_000, END)
 }
 
 fn crash(node: usize, down: u64) -> Fault {

@@ -203,7 +203,15 @@ async fn three_voters() -> (Nodes, [usize; 3]) {
     nodes.await_voters(3).await;
     nodes.node(primary).client().await.put("k", "old").await;
     for number in 1..=3 {
-        assert!(nodes.node(number).client().await.get("k").await.is_some());
+        let client = nodes.node(number).client().await;
+        assert!(client.get("k").await.is_some());
+
+        // The Primary records the members in a second entry. etcd's index also counts an entry for each term.
+        wait_for("the member list", async || {
+            let status = client.status().await.expect("a status");
+            status.raft_applied_index - status.raft_term >= 2
+        })
+        .await;
     }
     until(nodes.node(primary), "quorum writes", |found| found[r#"netsy_primary_write_path{path="quorum"}"#] == 1.0)
         .await;

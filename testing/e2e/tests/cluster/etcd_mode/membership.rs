@@ -223,11 +223,16 @@ async fn members_that_are_declared_lost_leave_the_list_until_they_return() {
     members.start().await;
     members.await_voters(3).await;
     let listed = members.servers[0].data_dir().join("cluster-cache.json");
-    eventually("the cluster is cached", || cached_voters(&members.servers[0]) == Some(3)).await;
+    let registrations = || {
+        let cache: serde_json::Value = serde_json::from_slice(&std::fs::read(&listed).unwrap()).unwrap();
+        cache["registrations"].as_array().unwrap().clone()
+    };
+    let is_cached = || cached_voters(&members.servers[0]) == Some(3) && registrations().len() == 3;
+    eventually("the cluster is cached", is_cached).await;
     members.servers.iter_mut().for_each(Server::kill);
     members.servers[0].spawn();
-    let cache: serde_json::Value = serde_json::from_slice(&std::fs::read(listed).unwrap()).unwrap();
-    let ids = cache["registrations"].as_array().unwrap().iter().map(|r| r["node_id"].as_str().unwrap());
+    let cached = registrations();
+    let ids = cached.iter().map(|r| r["node_id"].as_str().unwrap());
     let lost = ids.filter(|id| !id.starts_with("member-0")).collect::<Vec<_>>().join(",");
     let survivor = &members.servers[0];
     let recover = |more: &[&str]| {
