@@ -10,9 +10,9 @@ const SEAWEEDFS_SAFE: (u32, u32) = (4, 48);
 pub struct BucketTraits {
     /// The `Server` header.
     pub server: String,
-    /// The bucket keeps replaced and deleted objects.
+    /// The bucket keeps replaced and deleted objects. Google's responses do not show that.
     pub is_versioned: bool,
-    /// New objects get a retention period.
+    /// New objects get a retention period. S3 shows that only to a caller with `s3:GetObjectRetention`.
     pub has_object_lock: bool,
     /// Each read and write is also a request to AWS KMS, because no Bucket Key is used.
     pub calls_kms: bool,

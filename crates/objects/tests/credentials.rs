@@ -123,6 +123,7 @@ impl Case {
             "AWS_METADATA_ENDPOINT",
             "AWS_EC2_METADATA_SERVICE_ENDPOINT",
             "AWS_ENDPOINT_URL_STS",
+            "AWS_ENDPOINT_URL_SIGNIN",
             "AWS_ENDPOINT_URL_SSO",
             "AWS_ENDPOINT_URL_SSO_OIDC",
             "AZURE_AUTHORITY_HOST",
@@ -276,6 +277,31 @@ mod profiles {
         let config = format!("[default]\ncredential_process = cat {}\n", case.path("answer.json"));
         let who = case.file(".aws/config", &config).run().await.unwrap();
         assert!(who.contains("Credential=AKPROC/") && who.ends_with(" p"), "{who}");
+    }
+
+    #[tokio::test]
+    async fn a_session_of_aws_login() {
+        let config = "[default]\nlogin_session = arn:aws:iam::123456789012:user/operator\nregion = us-east-1\n";
+        // The file's name is the SHA-256 of the session's ARN.
+        let cache = ".aws/login/cache/05d4293b920f9332873333ef86001c397e826748e69c2ddcd0f661ed93f13355.json";
+        let session = serde_json::json!({
+            "accessToken": {
+                "accessKeyId": "AKLOGIN",
+                "secretAccessKey": "s",
+                "sessionToken": "login",
+                "accountId": "123456789012",
+                "expiresAt": EXPIRES,
+            },
+            "tokenType": "aws_sigv4",
+            "refreshToken": "r",
+            "idToken": "i",
+            "clientId": "c",
+            "dpopKey": "k",
+        });
+
+        let case = Case::new().await.file(".aws/config", config).file(cache, &session.to_string());
+        let who = case.run().await.unwrap();
+        assert!(who.contains("Credential=AKLOGIN/") && who.ends_with(" login"), "{who}");
     }
 
     #[tokio::test]

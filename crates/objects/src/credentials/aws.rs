@@ -1,8 +1,8 @@
 //! Credentials for S3.
 //!
 //! In this order: keys in the environment; a profile, if there is one (`~/.aws/config`, `~/.aws/credentials`: keys,
-//! chains of assumed roles, SSO, `credential_process`); web identity (EKS service accounts); container credentials
-//! (ECS, EKS pod identity); instance metadata (IMDSv2).
+//! chains of assumed roles, SSO, `aws login`, `credential_process`); web identity (EKS service accounts); container
+//! credentials (ECS, EKS pod identity); instance metadata (IMDSv2).
 //!
 //! `aws-config` (feature `aws-profile`) runs this chain, except where variables select a source that `object_store`
 //! implements. `aws-config` would read those differently: it sends STS requests to `AWS_ENDPOINT_URL`, restricts
