@@ -89,9 +89,9 @@ pub enum Build {
     /// The one under test.
     #[default]
     Current,
-    /// Version 0.5.0, at feature level 6. `scripts/build-released` builds it.
-    #[serde(rename = "8a1db2e4")]
-    Commit8a1db2e4,
+    /// Version 0.6.0, at feature level 6. `scripts/build-released` builds it.
+    #[serde(rename = "3f5bb890")]
+    Commit3f5bb890,
 }
 
 /// Clients and what they do.

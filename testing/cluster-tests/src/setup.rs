@@ -21,7 +21,7 @@ impl Programs {
     pub fn of(&self, build: Build) -> Result<&Path> {
         let commit = match build {
             Build::Current => return Ok(&self.netsy),
-            Build::Commit8a1db2e4 => "8a1db2e4",
+            Build::Commit3f5bb890 => "3f5bb890",
         };
         let release = self.released.iter().find(|path| path.to_string_lossy().ends_with(commit));
         release.map(PathBuf::as_path).with_context(|| {

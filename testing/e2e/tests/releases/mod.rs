@@ -3,9 +3,9 @@
 //! Each release recorded its archives itself, together with the state that it served.
 
 mod archive;
-mod older_nodes;
 mod record;
 mod state;
+mod suite_older_nodes;
 
 use crate::cluster::recover::{confirmation_token, plan};
 use archive::{Archive, Setup};
@@ -156,6 +156,9 @@ archives! {
     level_6_stopped: "8a1db2e4", Stopped;
     level_6_killed: "8a1db2e4", Killed;
     level_6_etcd_mode: "8a1db2e4", EtcdMode;
+    release_0_6_stopped: "3f5bb890", Stopped;
+    release_0_6_killed: "3f5bb890", Killed;
+    release_0_6_etcd_mode: "3f5bb890", EtcdMode;
 }
 
 #[test]
