@@ -27,7 +27,6 @@ pub(crate) mod registrations;
 pub(crate) mod resumption;
 pub(crate) mod token_keys;
 
-use crate::cluster::durability::Durability;
 use crate::cluster::identity::Identity;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::member_list::MemberList;
@@ -35,6 +34,7 @@ use crate::cluster::members::Members;
 use crate::config::NodeConfig;
 use netsy_api::ids::{NodeId, Term};
 use netsy_bucket::control::complete_until::CompleteUntil;
+use netsy_bucket::control::durability::Durability;
 use netsy_bucket::control::durability::StatedDurability;
 use netsy_bucket::control::manifest::Registration;
 use netsy_protocol::delegation::Elections;

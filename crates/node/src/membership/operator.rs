@@ -2,11 +2,12 @@
 
 use super::OperatorError;
 use crate::api::{Components, Node};
-use crate::cluster::durability::Durability;
+use crate::cluster::durability;
 use crate::cluster::members::{Member, Members};
 use crate::driver::requests::OperatorRequest;
 use crate::error::{ChangeError, RequestError};
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
+use netsy_bucket::control::durability::Durability;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::rejection::Rejection;
@@ -247,7 +248,7 @@ impl Node {
         let Some(manifest) = registry.manifest() else { return Ok(()) };
 
         // A change that the members require may still be pending.
-        let base = registry.required_durability().borrow().unwrap_or(Durability::of(&manifest));
+        let base = registry.required_durability().borrow().unwrap_or(durability::of(&manifest));
         let wanted =
             Durability { quorum: quorum.unwrap_or(base.quorum), copies_min: copies_min.unwrap_or(base.copies_min) };
 

@@ -1,10 +1,10 @@
 //! Strengthens the cluster's `quorum` and `copies_min` to what its members' settings state.
 
 use crate::cluster::Registry;
-use crate::cluster::durability::Durability;
 use crate::driver::Driver;
 use crate::driver::requests::OperatorRequest;
 use crate::write::primary::Primary;
+use netsy_bucket::control::durability::Durability;
 use std::time::Duration;
 
 /// After this long, an attempt makes way for an operator's request, and takes any new statement into account.
