@@ -1,5 +1,6 @@
 //! Why a command on a bucket, backup or snapshot failed.
 
+use crate::contract::Refusal;
 use crate::departure::Departure;
 use crate::point::{Moment, Point, Range, utc};
 use netsy_api::ids::{Revision, UnixMillis};
@@ -27,6 +28,14 @@ pub enum Error {
         name: String,
         /// What is wrong.
         reason: String,
+    },
+    /// The restored cluster would break one of a restore's rules.
+    #[error("{name}: {refusal}{}", refusal.flag_advice())]
+    Refused {
+        /// The source's path or URL.
+        name: String,
+        /// Which rule, and the remedy.
+        refusal: Refusal,
     },
     /// The source cannot give the state at this point.
     #[error("{point} is not available in {name}{}; {}", listed(". Damage: ", damage), available(*point, ranges))]

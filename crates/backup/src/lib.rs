@@ -2,7 +2,7 @@
 //!
 //! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`], [`backup`] and [`follow`]
 //! build on it.
-//! [`Target::restore`] fills an empty bucket from any [`RestoreSource`].
+//! [`Prepared::new`] plans the restore of any [`RestoreSource`], and [`Target::restore`] fills an empty bucket by that plan.
 //!
 //! Each module imports only those in its row or above it in this table.
 //!
@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `point` | A revision or a time |
 //! | `departure` | A bucket's record of its cluster's move |
+//! | `contract` | The rules of a restore, as one pure function |
 //! | `error` | Errors |
 //! | `retention` | How long a backup keeps its points |
 //! | `temporary` | Temporary files |
@@ -24,6 +25,7 @@
 //! | `restore` | Fills an empty bucket |
 //! | `copy` | Makes, follows and expires a backup |
 
+pub mod contract;
 mod copy;
 mod departure;
 mod diff;
@@ -46,9 +48,9 @@ pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 pub use history::history;
 pub use point::{Gap, Moment, Point, Range, now, utc};
-pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
+pub use restore::{Prepared, Restored, Target};
 pub use retention::Retention;
-pub use source::{DataDirectory, LegacyBucket, RestoreSource};
+pub use source::{DataDirectory, KnownCluster, RestoreSource};
 pub use state::{State, Version};
 pub use timeline::{Search, Timeline};
 pub use verify::{Verified, verify};

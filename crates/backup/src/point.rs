@@ -5,10 +5,14 @@ use netsy_api::log::Entry;
 use netsy_bucket::control::manifest::SnapshotManifest;
 use std::fmt;
 
+/// A time that is further ahead of this machine's clock comes from a wrong clock.
+pub(crate) const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+
 /// Selects the state after the last entry at or before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Point {
     /// All that the source holds.
+    #[default]
     Latest,
     /// A revision.
     Revision(Revision),

@@ -8,6 +8,9 @@ use netsy_api::log::{Mutation, Row};
 use netsy_runtime::progress::Progress;
 use std::collections::BTreeMap;
 
+/// The live system records, by name.
+pub(crate) type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+
 /// One value of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
@@ -61,7 +64,7 @@ pub struct State {
     /// The keys that exist there.
     pub keys: BTreeMap<Box<[u8]>, Version>,
     pub leases: BTreeMap<LeaseId, Lease>,
-    pub records: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub records: Records,
     /// 0: none.
     pub compact_revision: Revision,
     /// Puts and deletes that were read.

@@ -1,7 +1,9 @@
 //! Restores from a bucket of Go Netsy 1.x.
 
+use crate::contract::default_target;
 use netsy_api::legacy::{FileFooter, FileHeader, Record};
-use netsy_backup::{ClusterSettings, Point, RestoreOptions, RestoreSource, Restored, State, Target, Timeline};
+use netsy_backup::contract::Flags;
+use netsy_backup::{Point, Prepared, RestoreSource, Restored, State, Target, Timeline};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::legacy_stream::LegacyReader;
 use netsy_objects::BucketConfig;
@@ -43,15 +45,11 @@ async fn restore(objects: &[(&str, &[u8])]) -> netsy_backup::Result<(Restored, S
         old.create(key, bytes.to_vec().into()).await.unwrap();
     }
     let progress = Progress::default();
-    let options = RestoreOptions { point: Point::Latest, bump_revision: None };
-    let target = Target::open(
-        KeyedBucket::without_keys(new.clone()),
-        ClusterSettings { cluster_id: "new".into(), quorum: -1, copies_min: 2 },
-    )
-    .await?;
-    let restored = target
-        .restore(&RestoreSource::in_bucket(KeyedBucket::without_keys(old), &progress).await?, options, &progress)
-        .await?;
+    let flags = Flags::default();
+    let source = RestoreSource::bucket(KeyedBucket::without_keys(old), &flags, &progress).await?;
+    let prepared = Prepared::new(&source, &default_target(), &flags, &progress).await?;
+    assert_eq!(prepared.contents.at.revision.0, 6);
+    let restored = Target::open(KeyedBucket::without_keys(new.clone())).await?.restore(prepared, &progress).await?;
     Ok((restored, Timeline::open(KeyedBucket::without_keys(new), &progress).await?.state(Point::Latest, b"").await?))
 }
 
@@ -67,7 +65,7 @@ async fn a_snapshot_and_overlapping_chunks_give_the_current_keys() {
         state.keys.iter().map(|(key, v)| (&key[..], v.create_revision.0, v.mod_revision.0, v.version, v.lease.0));
     assert_eq!(keys.collect::<Vec<_>>(), [(&b"a"[..], 2, 4, 2, 0), (&b"c"[..], 6, 6, 1, 0)]);
     assert!(state.keys[&b"a"[..]].has_value(b"4"));
-    assert_eq!((restored.source.revision.0, restored.detached_keys), (6, 1));
+    assert_eq!(restored.detached_keys, 1);
     assert!(state.at.revision.0 > 1_000_000_000);
 
     let error = async |objects: &[(&str, &[u8])]| restore(objects).await.err().unwrap().to_string();

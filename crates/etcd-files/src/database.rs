@@ -2,12 +2,13 @@
 
 use crate::bolt::{BoltFile, Storage, damaged};
 use crate::error::{Error, Result};
-use crate::schema::{StoredLease, StoredRole, StoredUser, parse_revision_key};
+use crate::schema::{PROVENANCE, StoredLease, StoredMember, StoredRole, StoredUser, parse_revision_key};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Revision};
 use netsy_api::log::{Mutation, Record};
 use netsy_api::mvccpb::KeyValue;
 use netsy_api::record::{AuthSettings, Role, User};
+use netsy_bucket::control::provenance::Provenance;
 use netsy_mvcc::auth::{ROLE_PREFIX, SETTINGS, USER_PREFIX};
 use netsy_runtime::progress::Progress;
 use prost::Message;
@@ -68,6 +69,31 @@ impl EtcdFile {
         let check = move || check_hash(bolt.storage(), bolt.storage().metadata()?.len(), &progress);
         let checked = tokio::task::spawn_blocking(check).await.map_err(io::Error::other).flatten();
         checked.map_err(|error| Error::unusable(&self.name, error))
+    }
+
+    /// `None` unless netsy served the snapshot. The hash may be unchecked yet, so damage is left to the restore. Blocks.
+    pub fn provenance(&self) -> Option<Provenance> {
+        let mut found = None;
+        let mut visit = |key: Bytes, value: Bytes| {
+            if key == PROVENANCE {
+                found = serde_json::from_slice(&value).ok();
+            }
+            Ok(())
+        };
+        self.bolt.for_each("meta", &mut visit).ok()?;
+        found
+    }
+
+    /// etcd's members, as the entries of `--initial-cluster`. Empty if they cannot be read. Blocks.
+    pub fn initial_cluster(&self) -> Vec<String> {
+        let mut entries = vec![];
+        let mut visit = |_: Bytes, value: Bytes| {
+            let member: StoredMember = serde_json::from_slice(&value)?;
+            entries.extend(member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+            Ok(())
+        };
+        let read = self.bolt.for_each("members", &mut visit);
+        if read.is_ok() { entries } else { vec![] }
     }
 
     /// Visits the contents in the order of a log, and returns the store's revision. Blocks.

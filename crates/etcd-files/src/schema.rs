@@ -1,8 +1,12 @@
-//! How etcd 3.4 to 3.7 stores revisions, leases, users and roles in its database file.
+//! How etcd 3.4 to 3.7 stores revisions, leases, users, roles and members in its database file.
 
 use netsy_api::authpb::{Permission, UserAddOptions};
 use netsy_api::ids::Revision;
 use prost::Message;
+use serde::Deserialize;
+
+/// The key in the bucket `meta` under which netsy describes the cluster of a snapshot.
+pub(crate) const PROVENANCE: &str = "netsyProvenance";
 
 /// `| 8 revision, BE | '_' | 8 sub revision, BE |`
 pub(crate) fn revision_key(revision: Revision, sub: u32) -> [u8; 17] {
@@ -49,4 +53,15 @@ pub(crate) struct StoredRole {
     pub(crate) name: String,
     #[prost(message, repeated, tag = "2")]
     pub(crate) permissions: Vec<Permission>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct StoredMember {
+    pub(crate) id: u64,
+    #[serde(default)]
+    pub(crate) name: String,
+    #[serde(rename = "peerURLs")]
+    pub(crate) peer_urls: Vec<String>,
+    #[serde(default, rename = "isLearner")]
+    pub(crate) is_learner: bool,
 }

@@ -1,10 +1,11 @@
 //! A node's state as an etcd database file, which `etcdutl snapshot restore` accepts.
 
 use crate::bolt::{FilePlan, TreePlan};
-use crate::schema::{StoredLease, StoredRole, StoredUser, revision_key};
+use crate::schema::{PROVENANCE, StoredLease, StoredRole, StoredUser, revision_key};
 use netsy_api::authpb::UserAddOptions;
 use netsy_api::ids::{LeaseId, LogIndex, Revision, Term};
 use netsy_api::key_value::KeyValueFields;
+use netsy_bucket::control::provenance::Provenance;
 use netsy_localdb::{KeyChange, RowMutation};
 use netsy_mvcc::auth::AuthState;
 use prost::Message;
@@ -27,6 +28,7 @@ pub struct Outline<'a> {
     pub auth: &'a AuthState,
     /// The etcd version that the file claims.
     pub storage_version: &'a str,
+    pub provenance: &'a Provenance,
 }
 
 /// The keys' uncompacted history. Both methods visit the same changes, in log order, and block.
@@ -47,7 +49,7 @@ pub struct EtcdSnapshot<H> {
 impl<H: KeyHistory> EtcdSnapshot<H> {
     /// Reads the keys, but not their values. Blocks.
     pub fn plan(outline: &Outline<'_>, history: H) -> io::Result<Self> {
-        let small_buckets = small_buckets(outline);
+        let small_buckets = small_buckets(outline)?;
         let mut plans = BTreeMap::new();
         for (name, items) in &small_buckets {
             plans.insert(*name, TreePlan::new(|add| items.iter().try_for_each(|(key, value)| add(key, value.len())))?);
@@ -124,7 +126,7 @@ impl Item {
     }
 }
 
-fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
+fn small_buckets(state: &Outline<'_>) -> io::Result<BTreeMap<&'static str, Items>> {
     let number = |number: u64| number.to_be_bytes().to_vec();
     let named =
         |items: Vec<(&str, Vec<u8>)>| items.into_iter().map(|(name, value)| (name.into(), value)).collect::<Items>();
@@ -133,6 +135,7 @@ fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
         ("consistent_index", number(state.index.0 + state.term.0)),
         ("term", number(state.term.0)),
         ("storageVersion", state.storage_version.into()),
+        (PROVENANCE, serde_json::to_vec(state.provenance)?),
     ];
     if state.compact_revision.0 >= 0 {
         meta.extend(
@@ -148,7 +151,7 @@ fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
         .map(|&(id, ttl)| (id.0.to_be_bytes().into(), StoredLease { id: id.0, ttl, remaining_ttl: 0 }.encode_to_vec()));
 
     let auth = state.auth;
-    BTreeMap::from([
+    Ok(BTreeMap::from([
         ("alarm", Items::new()),
         (
             "auth",
@@ -161,7 +164,7 @@ fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
         ("members", Items::new()),
         ("members_removed", Items::new()),
         ("meta", named(meta)),
-    ])
+    ]))
 }
 
 fn users(auth: &AuthState) -> Items {

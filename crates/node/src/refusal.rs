@@ -180,8 +180,8 @@ pub enum Refusal {
         "a copy of this node has taken its place, and the cluster has continued without writes that may exist only in \
          {data_dir}: this database has committed entry {committed}, but the log in {store} has another entry {differs}. To keep \
          the bucket's history, move the data directory away and start this node again. To keep this database's, stop all nodes \
-         and run `netsy restore --from {data_dir} --config FILE` with an empty prefix in FILE (\"Two histories\" in \
-         docs/disasters.md)"
+         and run `netsy restore --allow-stale --from {data_dir} --config FILE` with an empty prefix in FILE (\"Two \
+         histories\" in docs/disasters.md)"
     )]
     OtherHistory { data_dir: PathBuf, store: String, committed: LogIndex, differs: LogIndex },
     #[error(
@@ -200,9 +200,9 @@ pub enum Refusal {
     #[error(
         "the bucket holds cluster {name:?}, and none of its members has the peer URL {urls:?}: to join it, run `etcdctl \
          member add` first; to replace a member that is gone, use its name ({members:?}); for a new cluster, use another \
-         NETSY_STORAGE_URL. If every member is lost, run `netsy restore --from {store} --to NEW_URL` with an unused prefix, \
-         and start the new members with NETSY_STORAGE_URL=NEW_URL; or start this one under a lost member's name, and its \
-         /health names the `netsy recover` command"
+         NETSY_STORAGE_URL. If every member is lost, run `netsy restore --allow-stale --from {store} --to NEW_URL` with an \
+         unused prefix, and start the new members with NETSY_STORAGE_URL=NEW_URL; or start this one under a lost member's \
+         name, and its /health names the `netsy recover` command"
     )]
     NotAdded { store: String, name: String, urls: String, members: Vec<String> },
     #[error(

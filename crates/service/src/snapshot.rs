@@ -97,6 +97,7 @@ fn write(state: StateExport, version: &'static str, blobs: mpsc::Sender<Body>) -
         leases: state.leases.iter().map(|(id, lease)| (*id, lease.granted_seconds)).collect(),
         auth: &state.auth,
         storage_version: version,
+        provenance: &state.provenance,
     };
     let snapshot = EtcdSnapshot::plan(&outline, Exported(&state))?;
 

@@ -22,6 +22,7 @@ pub(super) struct Head {
     pub(super) source_seal: Option<ChunkSeq>,
     cluster_uid: Option<ClusterIdentity>,
     pub(super) replication: Option<Replication>,
+    location: Option<String>,
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
     pub(super) state: Option<BackupState>,
@@ -46,15 +47,25 @@ impl Head {
             let log = ObjectLog::new(target, source.cluster_id());
             let cluster_uid = source.cluster_uid();
             let replication = source.claims.replication;
+            let location = source.claims.location.clone();
             // The copy of a backup must not drop points that the original keeps.
             let retention = retention.or(source.claims.retention).unwrap_or(Retention::INITIAL);
-            let mut head =
-                Self { log, origin, source_seal, cluster_uid, replication, retention, state: None, version: None };
+            let mut head = Self {
+                log,
+                origin,
+                source_seal,
+                cluster_uid,
+                replication,
+                location,
+                retention,
+                state: None,
+                version: None,
+            };
             head.save(None).await?;
             return Ok(head);
         };
 
-        let BackupDetails { cluster_uid, retention_ms, replication } = found.details();
+        let BackupDetails { cluster_uid, retention_ms, replication, location } = found.details();
         let Contents::Backup { origin: known, state } = found.holds else {
             return Err(Error::unusable(target.describe(), found.refusal()));
         };
@@ -63,8 +74,17 @@ impl Head {
         let log = ObjectLog::new(target, &found.cluster_id);
         let retention = Retention::from_millis(retention_ms);
         let origin = known.or(origin);
-        let mut head =
-            Self { log, origin, source_seal, cluster_uid, replication, retention, state, version: Some(version) };
+        let mut head = Self {
+            log,
+            origin,
+            source_seal,
+            cluster_uid,
+            replication,
+            location,
+            retention,
+            state,
+            version: Some(version),
+        };
         if has_other_origin {
             return Err(head.other_history(source));
         }
@@ -73,7 +93,7 @@ impl Head {
     }
 
     /// Fails for another cluster. The next save records the source's identity, if the backup predates it, and the
-    /// source's replication settings.
+    /// source's replication settings and location.
     pub(super) fn adopt_identity(&mut self, source: &Timeline) -> Result<()> {
         let differs = self.cluster_uid.zip(source.cluster_uid()).is_some_and(|(own, other)| own != other);
         if differs || self.log.cluster_id() != source.cluster_id() {
@@ -81,6 +101,7 @@ impl Head {
         }
         self.cluster_uid = self.cluster_uid.or(source.cluster_uid());
         self.replication = source.claims.replication.or(self.replication);
+        self.location = source.claims.location.clone().or(self.location.take());
         Ok(())
     }
 
@@ -134,6 +155,7 @@ impl Head {
             cluster_uid: self.cluster_uid,
             retention_ms: self.retention.millis(),
             replication: self.replication,
+            location: self.location.clone(),
         };
         let placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
         let written = ClusterObject::Placeholder(placeholder).swap(&**self.target(), self.version.as_ref()).await?;

@@ -173,7 +173,7 @@ impl Run<'_, '_> {
         };
         self.done.end = match self.copier.append(&mut state, plan.objects).await? {
             Some(end) => end,
-            None => source.end_of(&catalog).await?.1,
+            None => source.end_of(&catalog).await?.at,
         };
         vouch(&mut state, source, self.done.end);
         Ok(state)

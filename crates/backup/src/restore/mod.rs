@@ -3,22 +3,24 @@
 //! The objects are a snapshot, a seal that ends the log, and a manifest without voters. Until the manifest replaces it in
 //! one swap, a placeholder keeps nodes from starting.
 
-mod auth;
+mod prepare;
 mod rows;
+mod users;
 
+pub use prepare::Prepared;
+
+use crate::contract::{DataKey, Plan};
 use crate::error::{Error, Result};
-use crate::point::{Moment, Point, now};
+use crate::point::now;
 use crate::scan::{Batch, scan};
 use crate::source::RestoreSource;
-use crate::state::State;
 use futures::stream;
-use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term};
+use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Session, Term};
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::import::ImportRecord;
 use netsy_bucket::control::manifest::{ClusterManifest, PrimaryId, SCHEMA_VERSION, TermRun};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
-use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyObject, KeyedBucket};
 use netsy_bucket::format::{ChunkMeta, LogPoint};
 use netsy_bucket::log::{Created, NewChunk, ObjectLog};
@@ -39,44 +41,16 @@ const TERM: Term = Term(1);
 const SEAL: ChunkSeq = ChunkSeq(2);
 /// More than an interrupted probe leaves.
 const LISTED_MAX: usize = 1000;
-/// Leaves room for centuries of writes and bumps.
-const REVISION_MAX: i64 = 1 << 62;
-
-/// What the new cluster's manifest records.
-#[derive(Clone, Debug)]
-pub struct ClusterSettings {
-    /// May differ from the source's.
-    pub cluster_id: String,
-    /// `replication.quorum`.
-    pub quorum: i32,
-    /// `replication.copies_min`.
-    pub copies_min: u32,
-}
-
-/// What to restore.
-#[derive(Clone, Copy, Debug)]
-pub struct RestoreOptions {
-    /// Only a bucket or backup has other points than the latest.
-    pub point: Point,
-    /// Raises the revision by this much and drops the history. For netsy sources it adds to the automatic bump.
-    pub bump_revision: Option<u64>,
-}
 
 /// What a restore wrote.
 #[derive(Clone, Copy, Debug)]
 pub struct Restored {
-    /// The point in the source.
-    pub source: Moment,
-    /// The new cluster's revision. If it is higher than the source's, the history is compacted.
-    pub revision: Revision,
     /// The number of keys.
     pub keys: usize,
     /// The number of leases.
     pub leases: usize,
     /// Keys whose lease the source did not have. They now have none.
     pub detached_keys: usize,
-    /// The later point whose users and roles were restored, because authentication was enabled in between.
-    pub auth_from: Option<Moment>,
     /// The size of the rows, uncompressed.
     pub bytes: u64,
 }
@@ -84,18 +58,14 @@ pub struct Restored {
 /// A prefix that is empty, or holds only an unfinished restore.
 pub struct Target {
     bucket: KeyedBucket,
-    settings: ClusterSettings,
     /// Of `cluster.json`.
     version: Option<Version>,
     import: Option<ImportRecord>,
-    /// `None` leaves the elections to the nodes.
-    voters_elect: Option<bool>,
-    allows_no_auth: bool,
 }
 
 impl Target {
     /// Checks the prefix and writes nothing.
-    pub async fn open(bucket: KeyedBucket, settings: ClusterSettings) -> Result<Self> {
+    pub async fn open(bucket: KeyedBucket) -> Result<Self> {
         let version = match ClusterObject::read(&*bucket).await? {
             Some((ClusterObject::Placeholder(Placeholder { holds: Contents::UnfinishedRestore, .. }), version)) => {
                 // They are deleted last when a restored etcd data directory replaces a cluster.
@@ -108,33 +78,7 @@ impl Target {
             }
             _ => check_empty(&*bucket).await.map(|()| None)?,
         };
-        Ok(Self { bucket, settings, version, import: None, voters_elect: None, allows_no_auth: false })
-    }
-
-    /// Names the new cluster as the `source` names its own, if it does.
-    pub fn named_after(mut self, source: &RestoreSource) -> Self {
-        if let Some(name) = source.cluster_id() {
-            self.settings.cluster_id = name.to_owned();
-        }
-        self
-    }
-
-    /// Gives the new cluster these settings.
-    pub fn with_replication(mut self, replication: Replication) -> Self {
-        self.settings.quorum = replication.quorum;
-        self.settings.copies_min = replication.copies_min;
-        self.voters_elect = replication.voters_elect;
-        self
-    }
-
-    /// Restores a point from before authentication was enabled as it was.
-    pub fn allowing_no_auth(self) -> Self {
-        Self { allows_no_auth: true, ..self }
-    }
-
-    /// The new cluster's name.
-    pub fn cluster_id(&self) -> &str {
-        &self.settings.cluster_id
+        Ok(Self { bucket, version, import: None })
     }
 
     /// Makes the new cluster's manifest record this import.
@@ -142,66 +86,34 @@ impl Target {
         Self { import: Some(import), ..self }
     }
 
-    /// Reads the source twice: its keys, then the rows to keep. After a failure, nodes refuse the prefix and another
-    /// restore accepts it.
-    pub async fn restore(
-        mut self,
-        source: &RestoreSource,
-        options: RestoreOptions,
-        progress: &Progress,
-    ) -> Result<Restored> {
-        let read_keys = async |progress: &Progress| {
-            State::read(progress, b"", async |output| source.scan(options.point, output).await).await
-        };
+    /// Carries out the plan, for which it reads the source a second time. After a failure, nodes refuse the prefix and
+    /// another restore accepts it.
+    pub async fn restore(mut self, prepared: Prepared<'_>, progress: &Progress) -> Result<Restored> {
+        let Prepared { source, plan, mut state, later_records, .. } = prepared;
+        users::apply(&plan, &mut state, later_records);
 
-        // A damaged file must leave the prefix untouched.
-        let checked_state = match source {
-            RestoreSource::Etcd(file) if file.is_unchecked => {
-                let unreported = Progress::default();
-                let (checked, state) = tokio::join!(file.check_hash(progress), read_keys(&unreported));
-                checked?;
-                Some(state?)
-            }
-            _ => None,
-        };
-
-        self.claim().await?;
+        self.claim(&plan.cluster_id).await?;
         hold::point("restore.claimed").await;
+        if let DataKey::OfSource(shared) = &plan.data_key
+            && !shared.write(&*self.bucket, None).await?
+        {
+            return Err(self.taken());
+        }
         let data_key = match self.bucket.keyring() {
             Some(keyring) => keyring.begin().await?,
             None => None,
         };
 
-        let mut state = match checked_state {
-            Some(state) => state,
-            None => read_keys(progress).await?,
-        };
-
-        // A point from before authentication was enabled must not turn it off.
-        let auth_from = match source {
-            RestoreSource::Bucket(timeline) if options.point != Point::Latest && !self.allows_no_auth => {
-                auth::adopt_later(&mut state, timeline).await?
-            }
-            _ => None,
-        };
-
-        let revision_floor = source.unreachable_revision(state.at).await?.unwrap_or(state.at.revision);
-        let revision = Revision(revision_floor.0.saturating_add_unsigned(options.bump_revision.unwrap_or(0)));
-        if revision.0 > REVISION_MAX {
-            let reason = format!("the new revision would be above {REVISION_MAX}: lower --bump-revision");
-            return Err(Error::unusable(source.name(), reason));
-        }
-
         progress.begin("writing the snapshot");
         let writer = self.writer()?;
         let keys = state.keys.len();
-        let mut rewriter = Rewriter::new(&mut state, revision);
-        let (end, bytes) = self.write_snapshot(source, &writer, &mut rewriter, progress).await?;
+        let mut rewriter = Rewriter::new(&mut state, plan.revision);
+        let (end, bytes) = self.write_snapshot(source, &plan.cluster_id, &writer, &mut rewriter, progress).await?;
         hold::point("restore.snapshot-written").await;
-        self.write_seal(&writer, &end).await?;
+        self.write_seal(&plan.cluster_id, &writer, &end).await?;
         hold::point("restore.sealed").await;
 
-        let mut manifest = self.manifest(writer)?;
+        let mut manifest = self.manifest(&plan, writer)?;
         if let Some((key, keyring)) = data_key.zip(self.bucket.keyring()) {
             // A restore that lost the prefix to this one may have deleted the key.
             keyring.repair(&*self.bucket).await?;
@@ -211,12 +123,12 @@ impl Target {
 
         let detached_keys = rewriter.detached_keys;
         let leases = state.leases.len();
-        Ok(Restored { source: state.at, revision, keys, leases, detached_keys, auth_from, bytes })
+        Ok(Restored { keys, leases, detached_keys, bytes })
     }
 
     /// Takes the prefix from any earlier restore, and removes what that wrote.
-    async fn claim(&mut self) -> Result<()> {
-        let placeholder = Placeholder::new(&self.settings.cluster_id, Nonce(random()?), Contents::UnfinishedRestore);
+    async fn claim(&mut self, cluster_id: &str) -> Result<()> {
+        let placeholder = Placeholder::new(cluster_id, Nonce(random()?), Contents::UnfinishedRestore);
         self.swap(ClusterObject::Placeholder(placeholder)).await?;
         let snapshots = list_all(&*self.bucket, layout::SNAPSHOTS, None).await?.into_iter().map(|object| object.key);
         let written = snapshots.filter(|key| layout::parse_snapshot(key).is_some()).chain([layout::chunk(SEAL)]);
@@ -241,6 +153,7 @@ impl Target {
     async fn write_snapshot(
         &self,
         source: &RestoreSource,
+        cluster_id: &str,
         writer: &PrimaryId,
         rewriter: &mut Rewriter<'_>,
         progress: &Progress,
@@ -251,7 +164,7 @@ impl Target {
         let revision = rewriter.revision;
         let covers = LogPoint { seq: SEAL, term: TERM, last_index, last_term: TERM, next_position, revision };
         let spec = SnapshotSpec {
-            cluster_id: self.settings.cluster_id.clone(),
+            cluster_id: cluster_id.to_owned(),
             node_id: writer.node_id.clone(),
             session: writer.session,
             covers,
@@ -288,9 +201,9 @@ impl Target {
         Ok((covers, snapshot.manifest().rows_bytes()))
     }
 
-    async fn write_seal(&self, writer: &PrimaryId, end: &LogPoint) -> Result<()> {
+    async fn write_seal(&self, cluster_id: &str, writer: &PrimaryId, end: &LogPoint) -> Result<()> {
         let meta = ChunkMeta {
-            cluster_id: self.settings.cluster_id.clone(),
+            cluster_id: cluster_id.to_owned(),
             node_id: writer.node_id.clone(),
             session: writer.session,
             seq: SEAL,
@@ -302,24 +215,24 @@ impl Target {
             created_at: now(),
         };
         let seal = NewChunk::encode(meta, &[]).map_err(io::Error::other)?;
-        match ObjectLog::new(self.bucket.clone(), &self.settings.cluster_id).create(&seal).await? {
+        match ObjectLog::new(self.bucket.clone(), cluster_id).create(&seal).await? {
             Created::Landed => Ok(()),
             Created::Taken(_) | Created::CleanedUp => Err(self.taken()),
         }
     }
 
-    fn manifest(&self, writer: PrimaryId) -> Result<ClusterManifest> {
+    fn manifest(&self, plan: &Plan, writer: PrimaryId) -> Result<ClusterManifest> {
         let mut manifest = ClusterManifest {
             schema_version: SCHEMA_VERSION,
-            cluster_id: self.settings.cluster_id.clone(),
+            cluster_id: plan.cluster_id.clone(),
             term: TERM,
             // So the first Primary waits for no read lease.
             released: Some(writer.session),
             primary: writer,
             previous: None,
             voters: vec![],
-            quorum: self.settings.quorum.into(),
-            copies_min: self.settings.copies_min,
+            quorum: plan.replication.quorum.into(),
+            copies_min: plan.replication.copies_min,
             read_lease_ms: None,
             config_version: 1,
             nonce: Nonce(random()?),
@@ -330,7 +243,8 @@ impl Target {
         };
 
         manifest.raise_feature_level(FeatureLevel::MIN);
-        if let Some(voters_elect) = self.voters_elect {
+        manifest.set_copies_min_automatic(plan.copies_follow_members);
+        if let Some(voters_elect) = plan.replication.voters_elect {
             manifest.set_restored_voters_elect(voters_elect);
         }
         match &self.import {

@@ -3,9 +3,8 @@
 use crate::error::{Error, Result};
 use crate::point::{Moment, now};
 use crate::scan::Output;
-use netsy_api::ids::{Position, Revision};
-use netsy_bucket::control::replication::Replication;
-use netsy_localdb::{LocalDb, OpenOptions, Readers, Writer};
+use netsy_api::ids::Position;
+use netsy_localdb::{LocalDb, LogEnd, OpenOptions, Readers, Writer};
 use std::path::Path;
 
 const STEP_ROWS: usize = 4096;
@@ -15,17 +14,15 @@ const STEP_BYTES: usize = 4 << 20;
 pub struct DataDirectory {
     pub(super) name: String,
     pub(super) cluster_id: String,
-    pub(super) replication: Option<Replication>,
     readers: Readers,
-    revision: Revision,
+    pub(super) end: LogEnd,
     /// Keeps the directory locked.
     _writer: Box<Writer>,
 }
 
 impl DataDirectory {
     /// Opens the database as a node would, which migrates an older one. Fails while a node runs on it. Blocks.
-    /// `replication` is the setting that the node last knew its cluster to have.
-    pub fn open(path: &Path, replication: Option<Replication>) -> Result<Self> {
+    pub fn open(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
         if !LocalDb::is_in(path) {
             return Err(Error::unusable(name, "it holds no netsy database"));
@@ -39,13 +36,13 @@ impl DataDirectory {
         if writer.end().index.0 == 0 {
             return Err(Error::unusable(name, "its database is empty: use the data directory of another node"));
         }
-        Ok(Self { name, cluster_id, replication, readers, revision: writer.end().revision, _writer: Box::new(writer) })
+        Ok(Self { name, cluster_id, readers, end: writer.end(), _writer: Box::new(writer) })
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {
         let name = self.name.clone();
         let readers = self.readers.clone();
-        let revision = self.revision;
+        let revision = self.end.revision;
         output
             .blocking(move |output| {
                 let mut after = Position(0);

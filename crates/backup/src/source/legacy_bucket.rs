@@ -23,7 +23,7 @@ const INTERNAL_KEY: &[u8] = b"_netsy";
 
 /// The objects that were listed when it was opened.
 #[derive(Clone)]
-pub struct LegacyBucket {
+pub(super) struct LegacyBucket {
     pub(super) bucket: Arc<dyn Bucket>,
     snapshot: Option<String>,
     chunks: Vec<String>,

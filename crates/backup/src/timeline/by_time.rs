@@ -2,12 +2,12 @@
 //!
 //! The log around that time is read as alternating runs of entries before and after it. Normally there is one of each.
 //! With more, each run before the time is a candidate for the cut, and implies that the runs on the wrong side of it have
-//! wrong times. A candidate fits if the remaining times are in order. Unless exactly one fits, the time is refused.
+//! wrong times. A candidate fits if the remaining times are in order, or if a pause in them is long enough to be the jump
+//! that a step back has reversed. Unless exactly one fits, the time is refused.
 
-use super::completeness::CLOCK_SKEW_MAX_MS;
 use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
-use crate::point::{Moment, Point, now};
+use crate::point::{CLOCK_SKEW_MAX_MS, Moment, Point, now};
 use futures::TryStreamExt;
 use netsy_api::ids::{LogIndex, Revision, UnixMillis};
 use netsy_bucket::format::LogPoint;
@@ -52,9 +52,9 @@ impl Timeline {
     ) -> Result<(Crossings, Option<ReadError>), ReadError> {
         let created_at = |base: &Base| base.as_ref().map_or(UnixMillis(i64::MIN), |snapshot| snapshot.created_at);
         let mut samples: Vec<_> = catalog.bases.iter().map(created_at).collect();
-        let (last_index, end) = self.end_of(catalog).await?;
-        if catalog.bases.last().is_some_and(|newest| start_of(newest).last_index < last_index) {
-            samples.push(end.time);
+        let end = self.end_of(catalog).await?;
+        if catalog.bases.last().is_some_and(|newest| start_of(newest).last_index < end.index) {
+            samples.push(end.at.time);
         }
         let (first, last) = window(&samples, time);
         let until = catalog.bases.get(last).map(|base| start_of(base).seq);
@@ -131,17 +131,33 @@ struct Run {
     first: UnixMillis,
     last: UnixMillis,
     earliest: UnixMillis,
+    latest: UnixMillis,
+    /// The longest pause between two of them, which may be a clock's jump forward.
+    step_forward_max_ms: i64,
 }
 
 impl Run {
     fn extend(run: &mut Option<Self>, time: UnixMillis) {
-        let run = run.get_or_insert(Self { first: time, last: time, earliest: time });
+        let run =
+            run.get_or_insert(Self { first: time, last: time, earliest: time, latest: time, step_forward_max_ms: 0 });
+        run.step_forward_max_ms = run.step_forward_max_ms.max(time.0.saturating_sub(run.last.0));
         run.last = time;
         run.earliest = run.earliest.min(time);
+        run.latest = run.latest.max(time);
     }
 
     fn are_in_order(earlier: Option<Self>, later: Option<Self>) -> bool {
         earlier.zip(later).is_none_or(|(earlier, later)| earlier.last <= later.first)
+    }
+
+    /// Whether its first entries are ahead of later ones, and so may have been written earlier than they say.
+    fn may_begin_ahead(self) -> bool {
+        self.first.0.saturating_sub(self.earliest.0) > STEP_BACK_MAX_MS
+    }
+
+    /// Whether its last entries are behind earlier ones, and so may have been written later than they say.
+    fn may_end_behind(self) -> bool {
+        self.latest.0.saturating_sub(self.last.0) > STEP_BACK_MAX_MS
     }
 }
 
@@ -152,6 +168,25 @@ struct Crossing {
     /// The state between the two runs, if it is available.
     cut: Option<(LogIndex, Moment)>,
     after: Option<Run>,
+}
+
+impl Crossing {
+    /// How far the clock went back between this crossing and the `next`.
+    fn step_back_ms(&self, next: &Self) -> i64 {
+        self.after.zip(next.before).map_or(i64::MAX, |(after, before)| after.last.0.saturating_sub(before.first.0))
+    }
+
+    /// Whether the `next` crossing can be the true one: the clock had jumped ahead before this one, and then returned.
+    fn may_be_early(&self, next: &Self) -> bool {
+        Run::are_in_order(self.before, next.before)
+            || self.before.is_some_and(|run| run.step_forward_max_ms >= self.step_back_ms(next))
+    }
+
+    /// Whether the `previous` crossing can be the true one: the clock then jumped back, and returned after this one.
+    fn may_be_late(&self, previous: &Self) -> bool {
+        Run::are_in_order(previous.after, self.after)
+            || self.after.is_some_and(|run| run.step_forward_max_ms >= previous.step_back_ms(self))
+    }
 }
 
 struct Crossings {
@@ -206,8 +241,8 @@ impl Crossings {
         all.push(current);
 
         let fits = |at: &usize| {
-            all[..=*at].windows(2).all(|pair| Run::are_in_order(pair[0].before, pair[1].before))
-                && all[*at..].windows(2).all(|pair| Run::are_in_order(pair[0].after, pair[1].after))
+            all[..=*at].windows(2).all(|pair| pair[0].may_be_early(&pair[1]))
+                && all[*at..].windows(2).all(|pair| pair[1].may_be_late(&pair[0]))
         };
         let fitting: Vec<_> = (0..all.len()).filter(fits).collect();
 
@@ -217,11 +252,10 @@ impl Crossings {
         };
         let (&[at], true) = (&fitting[..], all.len() <= CROSSINGS_MAX) else { return ambiguous_from(0) };
 
-        // If the next entries are ahead of those that follow them, they may have been written before the time.
-        let is_doubtful = |run: Run| run.first.0.saturating_sub(run.earliest.0) > STEP_BACK_MAX_MS;
         match all[at].cut {
             None => Cut::Missing,
-            Some(_) if all[at].after.is_some_and(is_doubtful) => ambiguous_from(at),
+            Some(_) if all[at].after.is_some_and(Run::may_begin_ahead) => ambiguous_from(at),
+            Some(_) if all[at].before.is_some_and(Run::may_end_behind) => ambiguous_from(at),
             Some((index, end)) if at + 1 == all.len() && !is_past => Cut::AtEnd(index, end),
             Some((index, _)) => Cut::Within(index),
         }
@@ -274,6 +308,12 @@ mod tests {
         // The second entry was written at some time from 10 to 30, or until now.
         assert_eq!(cut(&[10, 500, 30], 25), Cut::Ambiguous(Revision(1)));
         assert_eq!(cut(&[10, 500], 25), Cut::Ambiguous(Revision(1)));
+        // The third entry was written at some time from 20 to 30, or until now.
+        assert!(matches!(cut(&[10, 20, -500, 30], 25), Cut::Ambiguous(_)));
+        assert!(matches!(cut(&[10, 20, -500], 25), Cut::Ambiguous(_)));
+        // The clock may have been 20 minutes ahead for two entries, or 30 minutes behind for three.
+        assert!(matches!(cut(&[1, 30, 40, 21], 35), Cut::Ambiguous(_)));
+        assert!(matches!(cut(&[1, 20, 40, 11, 25, 35, 70], 12), Cut::Ambiguous(_)));
         // The clock was set back for good, and passed the time twice.
         assert_eq!(cut(&[10, 24, 30, 20, 26], 25), Cut::Ambiguous(Revision(2)));
     }

@@ -2,9 +2,9 @@
 
 use super::{Catalog, Timeline};
 use crate::error::{Result, listed};
-use crate::point::{Moment, now};
+use crate::point::{CLOCK_SKEW_MAX_MS, Moment, now};
 use crate::retention::Retention;
-use netsy_api::ids::{ClusterIdentity, Incarnation, LogIndex, Revision, UnixMillis};
+use netsy_api::ids::{ClusterIdentity, Incarnation, LogIndex, Revision, Term, UnixMillis};
 use netsy_bucket::control::complete_until::CompleteUntil;
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration};
@@ -17,8 +17,6 @@ use netsy_objects::{Bucket, layout};
 use netsy_protocol::quorum::QuorumRule;
 use std::time::Duration;
 
-/// A time that is further ahead of this machine's clock comes from a wrong clock.
-pub(super) const CLOCK_SKEW_MAX_MS: i64 = 60_000;
 /// A running cluster renews the time in its lock every five minutes, so it has given up a bucket that is silent this long.
 const SILENCE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Listings in which the newest object may turn out to be deleted.
@@ -31,6 +29,8 @@ pub(crate) struct Claims {
     pub(super) databases: Vec<Incarnation>,
     pub(super) client_urls: Vec<String>,
     pub(crate) replication: Option<Replication>,
+    /// The URL of the bucket that the cluster's nodes use, which differs for a backup or another copy.
+    pub(crate) location: Option<String>,
     /// `None` for a backup, which may hold both plaintext and encrypted objects.
     pub(crate) encryption: Option<EncryptionState>,
     /// `None` unless it is a backup.
@@ -38,6 +38,8 @@ pub(crate) struct Claims {
     pub(crate) reach: Option<LogReach>,
     /// There is a `cluster.json`, or a lock that records the reach.
     records_end: bool,
+    /// The manifest lets no write be acknowledged before it is uploaded.
+    pub(crate) has_every_write: bool,
     complete_until: Option<UnixMillis>,
     /// A healthy cluster keeps `complete_until` recent.
     is_renewed: bool,
@@ -85,10 +87,12 @@ impl Claims {
                     databases: vec![],
                     client_urls: vec![],
                     replication: details.replication,
+                    location: details.location,
                     encryption: None,
                     retention: Some(Retention::from_millis(details.retention_ms)),
                     reach: Some(LogReach::from(&state.end)),
                     records_end: true,
+                    has_every_write: false,
                     complete_until: Some(state.taken_at),
                     is_renewed: false,
                     usage: Usage::Unknown,
@@ -113,10 +117,12 @@ impl Claims {
             databases: manifest.map(databases).unwrap_or_default(),
             client_urls: vec![],
             replication: manifest.map(ClusterManifest::replication),
+            location: Some(bucket.describe()),
             encryption: manifest.and_then(ClusterManifest::encryption),
             retention: None,
             reach,
             records_end: manifest.is_some() || reach.is_some(),
+            has_every_write,
             complete_until: if has_every_write { Some(read_at) } else { recorded },
             is_renewed: recorded.is_some()
                 || manifest.is_some_and(|manifest| manifest.feature_level() >= CompleteUntil::LEVEL),
@@ -198,9 +204,9 @@ impl Timeline {
         self.shortfall.lock().clone()
     }
 
-    /// Notes the nodes' client URLs, and the log's end, which a node records when it stops gracefully. A damaged
+    /// Notes the nodes' client URLs and bucket, and the log's end, which a node records when it stops gracefully. A damaged
     /// registration records nothing.
-    pub(super) async fn read_registrations(&mut self) -> Result<()> {
+    pub(crate) async fn read_registrations(&mut self) -> Result<()> {
         let bucket = &**self.log.bucket();
         let mut registrations = vec![];
         for object in list_all(bucket, layout::NODES, None).await? {
@@ -209,6 +215,9 @@ impl Timeline {
         }
 
         registrations.sort_by_key(|registration| registration.stopped);
+        if let Some(location) = registrations.iter().find_map(Registration::probed_store) {
+            self.claims.location = Some(location);
+        }
         for registration in registrations {
             self.claims.reach = self.claims.reach.max(LogReach::of(&registration.extra));
             self.claims.client_urls.extend(registration.client_urls);
@@ -221,7 +230,7 @@ impl Timeline {
         let Some(reach) = self.claims.reach else { return Ok(None) };
         for _ in 0..LISTINGS_MAX {
             match self.end_of(&self.catalog().await?).await {
-                Ok((index, end)) if index < reach.last_index => {
+                Ok(LastEntry { index, at: end, .. }) if index < reach.last_index => {
                     // The missing entries may be in a snapshot whose manifest is damaged.
                     let damage = listed(". Damage: ", &self.damage());
                     return Ok(Some(format!(
@@ -239,20 +248,47 @@ impl Timeline {
     }
 
     /// The newest entry that an object holds, whether or not the log leads to it.
-    pub(crate) async fn end_of(&self, catalog: &Catalog) -> Result<(LogIndex, Moment), ReadError> {
+    pub(crate) async fn end_of(&self, catalog: &Catalog) -> Result<LastEntry, ReadError> {
         let covered = match catalog.bases.last() {
-            Some(Some(snapshot)) => (snapshot.last_index, Moment::of_snapshot(snapshot)),
-            _ => (LogIndex(0), Moment { revision: Revision(1), time: UnixMillis(0) }),
+            Some(Some(snapshot)) => LastEntry {
+                term: snapshot.covers().last_term,
+                index: snapshot.last_index,
+                at: Moment::of_snapshot(snapshot),
+            },
+            _ => LastEntry::NONE,
         };
         for object in catalog.objects().into_iter().rev() {
             let piece = self.read(object).await?;
-            if piece.chunks.last().is_some_and(|chunk| chunk.last_index < covered.0) {
+            if piece.chunks.last().is_some_and(|chunk| chunk.last_index < covered.index) {
                 break;
             }
             if let Some(entry) = piece.entries.last() {
-                return Ok((entry.index, Moment::of(entry)));
+                return Ok(LastEntry { term: entry.term, index: entry.index, at: Moment::of(entry) });
             }
         }
         Ok(covered)
     }
+
+    /// Like [`Self::end_of`] a new listing, around objects that are damaged or were deleted meanwhile.
+    pub(crate) async fn last_entry(&self) -> Result<LastEntry> {
+        loop {
+            match self.end_of(&self.catalog().await?).await {
+                Ok(last) => return Ok(last),
+                Err(error) => drop(self.note(error)?),
+            }
+        }
+    }
+}
+
+/// The end of a log.
+#[derive(Clone, Copy)]
+pub(crate) struct LastEntry {
+    pub(crate) term: Term,
+    pub(crate) index: LogIndex,
+    pub(crate) at: Moment,
+}
+
+impl LastEntry {
+    const NONE: Self =
+        Self { term: Term(0), index: LogIndex(0), at: Moment { revision: Revision(1), time: UnixMillis(0) } };
 }

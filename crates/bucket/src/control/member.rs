@@ -36,6 +36,18 @@ impl Registration {
     }
 }
 
+/// The members among the `records` of a member list, as the entries of etcd's `--initial-cluster`. A node that joins by
+/// itself needs no entry.
+pub fn initial_cluster<'a>(records: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
+    let mut entries = vec![];
+    for record in records.filter_map(|record| serde_json::from_slice::<Registration>(record).ok()) {
+        let Some(membership) = record.membership().filter(|membership| !membership.removed) else { continue };
+        entries.extend(record.peer_urls.iter().map(|url| format!("{}={url}", membership.name)));
+    }
+    entries.sort();
+    entries
+}
+
 impl ClusterManifest {
     /// Whether netsy has raised `copies_min` for a second member, and no operator has set it since. It then follows the
     /// number of members.

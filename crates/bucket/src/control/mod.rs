@@ -15,6 +15,7 @@ pub mod manifest;
 pub mod member;
 pub mod placeholder;
 pub mod process;
+pub mod provenance;
 pub mod reach;
 pub mod replaced;
 pub mod replication;

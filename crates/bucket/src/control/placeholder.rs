@@ -28,7 +28,7 @@ pub struct Placeholder {
 }
 
 /// Stored among the fields of [`Contents::Backup`], the only place where older releases ignore unknown ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupDetails {
     /// The source's identity, once it has one.
     pub cluster_uid: Option<ClusterIdentity>,
@@ -36,6 +36,8 @@ pub struct BackupDetails {
     pub retention_ms: Option<u64>,
     /// The source's settings at the last run. `None` if a release that does not record them made that run.
     pub replication: Option<Replication>,
+    /// The URL of the cluster's own bucket at the last run, if that run recorded it.
+    pub location: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -60,6 +62,8 @@ enum StoredContents {
         retention_ms: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]
         replication: Option<Replication>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        location: Option<String>,
     },
 }
 
@@ -67,8 +71,8 @@ impl From<Stored> for Placeholder {
     fn from(Stored { schema_version, cluster_id, nonce, holds }: Stored) -> Self {
         let (holds, details) = match holds {
             StoredContents::UnfinishedRestore => (Contents::UnfinishedRestore, BackupDetails::default()),
-            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication } => {
-                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms, replication })
+            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location } => {
+                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms, replication, location })
             }
         };
         Self { schema_version, cluster_id, nonce, holds, details }
@@ -77,11 +81,11 @@ impl From<Stored> for Placeholder {
 
 impl From<Placeholder> for Stored {
     fn from(Placeholder { schema_version, cluster_id, nonce, holds, details }: Placeholder) -> Self {
-        let BackupDetails { cluster_uid, retention_ms, replication } = details;
+        let BackupDetails { cluster_uid, retention_ms, replication, location } = details;
         let holds = match holds {
             Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
             Contents::Backup { origin, state } => {
-                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication }
+                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location }
             }
         };
         Self { schema_version, cluster_id, nonce, holds }
@@ -139,7 +143,7 @@ impl Placeholder {
 
 impl Placeholder {
     pub fn details(&self) -> BackupDetails {
-        self.details
+        self.details.clone()
     }
 
     /// Only a backup stores them.

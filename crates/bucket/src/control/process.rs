@@ -88,12 +88,17 @@ impl Registration {
 
     /// Whether the store with this URL passed the whole probe at one of the node's starts.
     pub fn has_probed(&self, store: &str) -> bool {
-        extras::PROBED_STORE.get(&self.extra).is_some_and(|probed| probed == store)
+        self.probed_store().is_some_and(|probed| probed == store)
+    }
+
+    /// The URL of the store that the node last registered in.
+    pub fn probed_store(&self) -> Option<String> {
+        extras::PROBED_STORE.get(&self.extra)
     }
 
     /// The [location](bucket_location) of the store that the node last registered in.
     pub fn probed_location(&self) -> Option<String> {
-        Some(bucket_location(extras::PROBED_STORE.get(&self.extra)?, &self.probed_endpoint().unwrap_or_default()))
+        Some(bucket_location(self.probed_store()?, &self.probed_endpoint().unwrap_or_default()))
     }
 
     /// That store's [endpoint](netsy_objects::Bucket::endpoint). `None` from an older release.

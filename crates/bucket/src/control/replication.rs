@@ -1,5 +1,6 @@
 //! The replication settings that a restore inherits from its source.
 
+use crate::control::durability::Durability;
 use crate::control::manifest::ClusterManifest;
 use crate::control::{elections, extras};
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,13 @@ pub struct Replication {
     pub copies_min: u32,
     /// Whether the voters elect. `None` if the cluster has had no choice yet.
     pub voters_elect: Option<bool>,
+}
+
+impl Replication {
+    /// Its `quorum` and `copies_min`.
+    pub fn durability(self) -> Durability {
+        Durability { quorum: self.quorum, copies_min: self.copies_min as usize }
+    }
 }
 
 impl ClusterManifest {

@@ -79,6 +79,15 @@ impl KeySettings {
         })
     }
 
+    /// Like [`Self::stored_names`], but fails for a key file that cannot be read.
+    pub async fn usable_names(&self) -> Result<Vec<String>> {
+        let names = self.stored_names().await;
+        if names.len() < self.wrapping_keys.len() {
+            self.check().await?;
+        }
+        Ok(names)
+    }
+
     /// `bucket`, with a keyring of its own.
     pub fn attach(&self, bucket: Arc<dyn Bucket>) -> KeyedBucket {
         Keyring::new(self.clone(), bucket.clone()).attach(bucket)

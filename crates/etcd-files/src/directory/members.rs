@@ -3,26 +3,15 @@
 use super::wal::Wal;
 use super::{EtcdPaths, files_in};
 use crate::bolt::{BoltFile, damaged};
+use crate::schema::StoredMember;
 use netsy_bucket::control::import::EtcdMember;
 use netsy_objects::layout::MemberId;
 use prost::Message;
-use serde::Deserialize;
 use std::fs::File;
 use std::io;
 
-#[derive(Deserialize)]
-pub(super) struct Member {
-    pub(super) id: u64,
-    #[serde(default)]
-    name: String,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
-    #[serde(default, rename = "isLearner")]
-    pub(super) is_learner: bool,
-}
-
-impl From<Member> for EtcdMember {
-    fn from(Member { id, name, peer_urls, .. }: Member) -> Self {
+impl From<StoredMember> for EtcdMember {
+    fn from(StoredMember { id, name, peer_urls, .. }: StoredMember) -> Self {
         Self { id: MemberId(id), name, peer_urls }
     }
 }
@@ -54,12 +43,12 @@ struct ConfState {
 }
 
 /// A restore writes one entry for each member of `--initial-cluster`.
-pub(super) fn restored(wal: &Wal) -> io::Result<Vec<Member>> {
+pub(super) fn restored(wal: &Wal) -> io::Result<Vec<StoredMember>> {
     wal.conf_changes.iter().map(|change| parse(&change.context)).collect()
 }
 
 /// The database's members, as far as Raft agrees.
-pub(super) fn current(paths: &EtcdPaths, bolt: &BoltFile<File>, wal: &Wal) -> io::Result<Vec<Member>> {
+pub(super) fn current(paths: &EtcdPaths, bolt: &BoltFile<File>, wal: &Wal) -> io::Result<Vec<StoredMember>> {
     let mut raft = ConfState::default();
     if let Some(newest) = files_in(&paths.member.join("snap"), "snap")?.pop() {
         let file = SnapshotFile::decode(&std::fs::read(&newest)?[..]);
@@ -76,7 +65,7 @@ pub(super) fn current(paths: &EtcdPaths, bolt: &BoltFile<File>, wal: &Wal) -> io
 
 /// `raft` has every member that Raft has known, in each role that it has had. The database can differ in two ways: etcd 3.4
 /// keeps the members of a restored snapshot's cluster, and etcd 3.5 before 3.5.20 does not record promotions.
-fn correct(mut members: Vec<Member>, raft: &ConfState) -> Vec<Member> {
+fn correct(mut members: Vec<StoredMember>, raft: &ConfState) -> Vec<StoredMember> {
     members.retain(|member| raft.voters.contains(&member.id) || raft.learners.contains(&member.id));
     for member in &mut members {
         member.is_learner &= !raft.voters.contains(&member.id);
@@ -84,7 +73,7 @@ fn correct(mut members: Vec<Member>, raft: &ConfState) -> Vec<Member> {
     members
 }
 
-fn parse(json: &[u8]) -> io::Result<Member> {
+fn parse(json: &[u8]) -> io::Result<StoredMember> {
     serde_json::from_slice(json).map_err(|error| damaged(format!("a member cannot be decoded: {error}")))
 }
 
@@ -94,7 +83,7 @@ mod tests {
 
     #[test]
     fn raft_decides_who_is_a_member_and_who_votes() {
-        let listed = (1..=3).map(|id| Member { id, name: String::new(), peer_urls: vec![], is_learner: true });
+        let listed = (1..=3).map(|id| StoredMember { id, name: String::new(), peer_urls: vec![], is_learner: true });
         let members = correct(listed.collect(), &ConfState { voters: vec![1], learners: vec![1, 2] });
         let roles: Vec<_> = members.iter().map(|member| (member.id, member.is_learner)).collect();
         assert_eq!(roles, [(1, false), (2, true)]);

@@ -15,7 +15,7 @@ mod state;
 pub use access::Caller;
 pub use change::AuthChange;
 pub use error::AuthError;
-pub use records::auth_records;
+pub use records::{auth_records, auth_state};
 pub use role::Role;
 pub use state::{AuthState, ROLE_PREFIX, SETTINGS, USER_PREFIX};
 

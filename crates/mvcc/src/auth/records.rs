@@ -12,6 +12,7 @@ use netsy_api::log::Record;
 use netsy_api::record::{self, User};
 use prost::Message;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Names and values of the records to write.
 pub(crate) type Records = Vec<(String, Vec<u8>)>;
@@ -19,14 +20,18 @@ pub(crate) type Records = Vec<(String, Vec<u8>)>;
 /// The records of the users, the roles and the settings among live `records`, in an order in which they can be loaded.
 /// Fails if any of the records is invalid.
 pub fn auth_records(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<impl Iterator<Item = Record<'_>>, RecordError> {
-    // In the order of their names, roles precede their permissions.
-    let records = records.iter().map(|(name, value)| Record { name, value });
+    auth_state(records)?;
+    Ok(records.iter().map(|(name, value)| Record { name, value }).filter(|record| is_auth_record(record.name)))
+}
 
+/// The users, roles and settings that live `records` describe. Fails if any of the records is invalid.
+pub fn auth_state(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Arc<AuthState>, RecordError> {
+    // In the order of their names, roles precede their permissions.
     let mut loaded = SystemRecords::default();
-    for record in records.clone() {
-        loaded.apply(record, Position(0))?;
+    for (name, value) in records {
+        loaded.apply(Record { name, value }, Position(0))?;
     }
-    Ok(records.filter(|record| is_auth_record(record.name)))
+    Ok(loaded.auth)
 }
 
 fn is_auth_record(name: &[u8]) -> bool {

@@ -78,6 +78,13 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
     Ok(())
 }
 
+/// The prefix of the cluster that was moved last.
+pub async fn newest(bucket: &dyn Bucket) -> Result<Option<String>> {
+    let listed = list_all(bucket, layout::REPLACED, None).await?;
+    let times = listed.iter().filter_map(|object| object.key.strip_prefix(layout::REPLACED)?.split_once('/'));
+    Ok(times.map(|(time, _)| time).max().map(|time| format!("{}{time}", layout::REPLACED)))
+}
+
 /// Returns the object's size.
 async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> Result<usize> {
     let Some(object) = retried(bucket, || bucket.get(key)).await? else { return Ok(0) };

@@ -27,6 +27,11 @@ pub enum ImportError {
     Start(#[from] StartError),
     #[error(transparent)]
     Restore(netsy_backup::Error),
+    #[error(
+        "the restored snapshot cannot replace the cluster in {store}: {refusal}. To start from the snapshot alone, set \
+         NETSY_STORAGE_URL to an empty prefix"
+    )]
+    Refused { store: String, refusal: netsy_backup::contract::Refusal },
     #[error(transparent)]
     Host(HostError),
     #[error(transparent)]

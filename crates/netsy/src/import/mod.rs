@@ -11,6 +11,7 @@ mod error;
 mod fence;
 mod lock;
 mod marker;
+mod restore;
 
 pub use error::{HostError, ImportError};
 pub use fence::{etcd_paths, raise as raise_fence};
@@ -20,17 +21,17 @@ use error::Result;
 use futures::future::BoxFuture;
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
-use netsy_backup::{ClusterSettings, Point, RestoreOptions, RestoreSource, Restored, Target};
+use netsy_backup::{Restored, Target};
+use netsy_bucket::control::durability::StatedDurability;
 use netsy_bucket::control::import::{EtcdMember, ImportRecord, ImportReport};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents};
-use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::KeySettings;
 use netsy_bucket::read::ReadError;
 use netsy_etcd_files::EtcdDirectory;
 use netsy_net::tls::PeerTls;
 use netsy_node::StartError;
 use netsy_objects::layout::MemberId;
-use netsy_objects::{Buckets, Version, layout, probe};
+use netsy_objects::{BucketConfig, Buckets, Version, layout, probe};
 use netsy_runtime::progress::Progress;
 use std::path::Path;
 use std::time::Duration;
@@ -45,13 +46,15 @@ pub struct Import<'a> {
     pub data_dir: &'a Path,
     pub wal_dir: Option<&'a Path>,
     pub buckets: &'a Buckets,
+    /// Where the buckets are.
+    pub storage: &'a BucketConfig,
     /// Whether other members can reach the buckets.
     pub is_bucket_shared: bool,
     pub keys: &'a KeySettings,
     pub cluster_id: &'a str,
     pub quorum: i32,
-    /// `None` derives it from the number of etcd's members.
-    pub copies_min: Option<usize>,
+    /// Unless it has `copies_min`, that follows from the number of etcd's members.
+    pub stated: StatedDurability,
     /// That of a cluster which a restored snapshot replaces.
     pub leader_timeout: Duration,
     /// For asking whether that cluster's members still run.
@@ -92,7 +95,15 @@ enum Prefix {
     /// It is missing, or marks an unfinished restore.
     Unfilled { version: Option<Version> },
     /// `record` is `None` if the cluster was not imported, or its manifest is damaged.
-    Cluster { version: Version, record: Option<ImportRecord>, has_run: bool, replication: Option<Replication> },
+    Cluster { version: Version, record: Option<ImportRecord>, has_run: bool },
+}
+
+/// Where the cluster is that a restored snapshot replaces.
+enum Earlier {
+    /// Still in the prefix. Its manifest had this version when it was found stopped.
+    InPlace { version: Option<Version> },
+    /// An interrupted import has moved it below this prefix.
+    Moved { prefix: String },
 }
 
 enum Verdict {
@@ -237,19 +248,16 @@ impl Import<'_> {
         let bucket = &self.buckets.data;
         Ok(match ClusterObject::read(&**bucket).await {
             Ok(None) => Prefix::Unfilled { version: None },
-            Ok(Some((ClusterObject::Manifest(manifest), version))) => Prefix::Cluster {
-                version,
-                record: ImportRecord::of(&manifest),
-                has_run: manifest.term.0 > 1,
-                replication: Some(manifest.replication()),
-            },
+            Ok(Some((ClusterObject::Manifest(manifest), version))) => {
+                Prefix::Cluster { version, record: ImportRecord::of(&manifest), has_run: manifest.term.0 > 1 }
+            }
             Ok(Some((ClusterObject::Placeholder(placeholder), version))) => match placeholder.holds {
                 Contents::UnfinishedRestore => Prefix::Unfilled { version: Some(version) },
                 Contents::Backup { .. } => return Err(ImportError::HoldsBackup { store: bucket.describe() }),
             },
             Err(error @ ReadError::Bad { .. }) => {
                 let version = bucket.get(layout::CLUSTER).await?.ok_or(error)?.version;
-                Prefix::Cluster { version, record: None, has_run: true, replication: None }
+                Prefix::Cluster { version, record: None, has_run: true }
             }
             Err(error) => return Err(error.into()),
         })
@@ -302,26 +310,23 @@ impl Import<'_> {
         let bucket = &self.buckets.data;
         // The lock's previous holder may have finished since the prefix was read.
         let Verdict::Import(prefix) = self.judge(reports, true).await? else { return Ok(()) };
-        let earlier = match prefix {
-            Prefix::Cluster { replication, .. } => replication,
-            Prefix::Unfilled { .. } => None,
+        let earlier = if directory.summary.restored {
+            self.earlier_cluster(prefix, peer_urls, lock, progress).await?
+        } else {
+            None
         };
-        if directory.summary.restored {
-            self.move_earlier_cluster(prefix, peer_urls, lock, progress).await?;
+
+        // A refusal leaves the earlier cluster in its place.
+        let source = self.source(directory, earlier.as_ref(), progress).await?;
+        let prepared = self.prepare(&source, earlier.is_some(), record.members.len(), progress).await?;
+        if let Some(Earlier::InPlace { version }) = earlier {
+            archive::begin(bucket, self.cluster_id, version, lock).await?;
+            archive::finish(bucket, lock, progress).await?;
         }
 
-        // The cluster stays as durable as the one that it replaces. Up to two copies follow the number of members.
-        let chosen_copies = earlier.map(|earlier| earlier.copies_min as usize).filter(|copies| *copies > 2);
-        let copies_min = self.copies_min.or(chosen_copies).unwrap_or(record.members.len().min(2)) as u32;
-        let quorum = match earlier {
-            Some(earlier) if self.quorum < 0 => earlier.quorum,
-            _ => self.quorum,
-        };
-        let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum, copies_min };
-        let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
-        let options = RestoreOptions { point: Point::Latest, bump_revision: None };
-        let source = RestoreSource::Etcd(directory.database.clone());
-        let restored = target.restore(&source, options, progress).await?;
+        let revision = prepared.plan.revision;
+        let target = Target::open(self.keys.attach(bucket.clone())).await?.recording(record);
+        let restored = target.restore(prepared, progress).await?;
         for member in &reports.comparison().outvoted {
             let member = comparison::name(*member, &directory.voters);
             tracing::warn!(
@@ -339,7 +344,7 @@ impl Import<'_> {
             event = "etcd_imported",
             confirmed_by = reports.comparison().confirmations,
             store = bucket.describe(),
-            revision = restored.revision.0,
+            revision = revision.0,
             keys = restored.keys,
             leases = restored.leases,
             "imported etcd's data from {}",
@@ -349,19 +354,23 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn move_earlier_cluster(
+    /// The cluster that a restored snapshot replaces. Fails unless it has stopped.
+    async fn earlier_cluster(
         &self,
         prefix: Prefix,
         peer_urls: &[String],
         lock: &HeldLock,
         progress: &Progress,
-    ) -> Result<()> {
+    ) -> Result<Option<Earlier>> {
         let bucket = &self.buckets.data;
         let version = match prefix {
-            Prefix::Unfilled { version: Some(_) } => return archive::finish(bucket, lock, progress).await,
+            Prefix::Unfilled { version: Some(_) } => {
+                archive::finish(bucket, lock, progress).await?;
+                return Ok(archive::newest(&**bucket).await?.map(|prefix| Earlier::Moved { prefix }));
+            }
             // A cluster may have lost its manifest.
             Prefix::Unfilled { version: None } if bucket.list(layout::NODES, None, 1).await?.is_empty() => {
-                return Ok(());
+                return Ok(None);
             }
             Prefix::Unfilled { version: None } => None,
             Prefix::Cluster { version, .. } => Some(version),
@@ -369,8 +378,7 @@ impl Import<'_> {
         progress.begin("checking that the earlier cluster has stopped");
         netsy_node::check_replaceable(self.buckets, self.name, peer_urls, Some(self.dialing_tls), self.leader_timeout)
             .await?;
-        archive::begin(bucket, self.cluster_id, version, lock).await?;
-        archive::finish(bucket, lock, progress).await
+        Ok(Some(Earlier::InPlace { version }))
     }
 
     /// Never returns.

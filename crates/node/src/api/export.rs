@@ -3,9 +3,12 @@
 use crate::api::Node;
 use crate::apply::store::Generation;
 use crate::error::NodeError;
-use crate::host::clock::boot_millis;
+use crate::host::clock::{boot_millis, unix_millis};
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::record::Migration;
+use netsy_bucket::control::member::initial_cluster;
+use netsy_bucket::control::provenance::Provenance;
+use netsy_bucket::encryption::KeyObject;
 use netsy_localdb::{KeyChange, RowMutation, ScanOptions};
 use netsy_mvcc::auth::AuthState;
 use netsy_mvcc::{LeaseInfo, Pin};
@@ -30,6 +33,8 @@ pub struct StateExport {
     pub leases: Vec<(LeaseId, LeaseInfo)>,
     /// Users and roles.
     pub auth: Arc<AuthState>,
+    /// What a restore must know about the cluster.
+    pub provenance: Provenance,
     migration: Option<Arc<Migration>>,
     node: Node,
     state: Generation,
@@ -48,6 +53,7 @@ impl From<netsy_localdb::Error> for ScanError {
 impl Node {
     /// Pins the applied state.
     pub async fn export_state(&self) -> Result<StateExport, NodeError> {
+        let provenance = self.provenance();
         let export = {
             let store = self.0.state.store.read();
             let now = boot_millis();
@@ -58,6 +64,7 @@ impl Node {
                 compact_revision: store.compact_revision(),
                 leases: store.leases().into_iter().filter_map(|id| Some((id, store.lease(id, now)?))).collect(),
                 auth: store.auth().clone(),
+                provenance,
                 migration: store.records().migration.clone(),
                 node: self.clone(),
                 state: store.generation(),
@@ -67,6 +74,19 @@ impl Node {
         // What is applied may still be on its way to the local database.
         self.0.local.wait_durable(export.index).await?;
         Ok(export)
+    }
+
+    fn provenance(&self) -> Provenance {
+        let members = self.0.state.store.read().records().members.clone();
+        let store = &self.0.registry.store;
+        let data_key = store.keyring.current_object();
+        Provenance {
+            taken_at: unix_millis(),
+            location: store.describe(),
+            replication: store.newest().map(|manifest| manifest.replication()),
+            wrapped_by: data_key.iter().flat_map(KeyObject::wrapped_by).map(str::to_owned).collect(),
+            members: initial_cluster(members.values().map(|(_, record)| &record[..])),
+        }
     }
 }
 

@@ -38,13 +38,18 @@ impl ClusterCache {
         CacheFile::read(data_dir).map(|file| file.cache)
     }
 
+    /// The wrapped data key in the file, if the cluster encrypts.
+    pub fn read_data_key(data_dir: &Path) -> Option<KeyObject> {
+        CacheFile::read(data_dir)?.data_key
+    }
+
     /// The registration of the node that wrote the file.
     pub fn own(&self) -> Option<&Registration> {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
     /// Whether the node that wrote the cache last registered in `bucket`: under the same URL, and at the same endpoint.
-    pub(crate) fn is_from(&self, bucket: &dyn Bucket) -> bool {
+    pub fn is_from(&self, bucket: &dyn Bucket) -> bool {
         let Some(registration) = self.own() else { return false };
         let has_same_url = registration.has_probed(&bucket.describe());
         if !has_same_url {

@@ -32,7 +32,9 @@ impl Node {
     pub(super) async fn adjust_copies_min(&self) {
         let registry = &self.0.registry;
         let Some(manifest) = registry.manifest() else { return };
-        if !follows_members(registry.store.is_copies_min_automatic()) {
+
+        // A restore also makes the setting automatic, and a lone node outside etcd mode still needs two copies.
+        if !registry.is_etcd_mode() || !follows_members(registry.store.is_copies_min_automatic()) {
             return;
         }
 

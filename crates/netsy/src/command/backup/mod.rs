@@ -5,6 +5,7 @@ mod follow;
 mod follow_metrics;
 pub(crate) mod freshness;
 pub mod restore;
-mod restore_replication;
+mod restore_origin;
+mod restore_plan;
 mod running_source;
 pub mod verify;
