@@ -176,6 +176,9 @@ impl Service {
 
     /// Authorizes and executes a valid request on this node.
     pub(crate) async fn run(&self, cx: &RequestContext, request: Request) -> Result<Body, Status> {
+        if self.lacks_data() && !request.works_without_data() {
+            Box::pin(self.require_data(cx.deadline)).await?;
+        }
         if !self.has_caught_up() && (request.reads_data() || request.rpc() == Rpc::Status) {
             Box::pin(self.await_first_catch_up(cx.deadline)).await?;
         }

@@ -92,6 +92,12 @@ pub(crate) fn stalled(reason: &str) -> Status {
     Status::new(Code::Unavailable, format!("netsy: this member cannot serve because {reason}: use another member"))
 }
 
+/// The node started with an empty database, and has not caught up yet.
+pub(crate) fn no_data() -> Status {
+    let message = "netsy: this member started without data and has not caught up yet: use another member, or see `netsy status`";
+    Status::new(Code::Unavailable, message)
+}
+
 /// The client ended a call without sending its request.
 pub fn no_message() -> Status {
     Status::internal("the request holds no message: send one length-prefixed message")

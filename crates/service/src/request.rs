@@ -158,6 +158,36 @@ impl Request {
         }
     }
 
+    /// Whether a node without data may run it. Any request that is not listed could report that node's empty state as the
+    /// cluster's.
+    pub(crate) fn works_without_data(&self) -> bool {
+        match self {
+            // These wait for a read index or for a commit.
+            _ if self.needs_primary() => true,
+            Self::Range(range) => !range.serializable,
+            Self::Txn(txn) => !netsy_mvcc::all_serializable(txn),
+            Self::Alarm(_) => true,
+            // These consist of nested requests.
+            Self::Lock(_)
+            | Self::Unlock(_)
+            | Self::Campaign(_)
+            | Self::Proclaim(_)
+            | Self::Leader(_)
+            | Self::Resign(_) => true,
+            // An operator needs these to examine the node and to recover the cluster.
+            Self::Authenticate(_)
+            | Self::Status(_)
+            | Self::MemberList(_)
+            | Self::MoveLeader(_)
+            | Self::HealthCheck(_)
+            | Self::OperatorCluster(_)
+            | Self::OperatorElections(_)
+            | Self::OperatorRecover(_)
+            | Self::OperatorTop(_) => true,
+            _ => false,
+        }
+    }
+
     /// Whether a replica must forward it.
     pub(crate) fn needs_primary(&self) -> bool {
         match self {

@@ -26,6 +26,8 @@ use tokio::time::Instant;
 
 /// For how long after its start a member in etcd mode holds back local reads until it has caught up.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
+/// How long a local read waits on a node without data, which may be about to catch up. Its client then tries another node.
+const DATA_WAIT: Duration = Duration::from_secs(1);
 const CATCH_UP_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Who may do what.
@@ -175,6 +177,24 @@ impl Service {
 
     pub(crate) fn has_caught_up(&self) -> bool {
         self.has_caught_up.load(Ordering::Acquire)
+    }
+
+    /// Whether this node started with an empty database, and has not caught up since. Its state would suggest that the
+    /// cluster has lost its keys.
+    pub(crate) fn lacks_data(&self) -> bool {
+        !self.has_caught_up() && self.node.started_blank()
+    }
+
+    /// Fails if this node still [lacks data](Self::lacks_data) after a short wait.
+    pub(crate) async fn require_data(&self, deadline: Instant) -> Result<(), Status> {
+        if !self.lacks_data() {
+            return Ok(());
+        }
+
+        let mut caught_up = self.caught_up.subscribe();
+        let deadline = deadline.min(Instant::now() + DATA_WAIT);
+        drop(tokio::time::timeout_at(deadline, caught_up.wait_for(|done| *done)).await);
+        if self.lacks_data() { Err(errors::no_data()) } else { Ok(()) }
     }
 
     /// etcd serves nothing before it has caught up, so its clients do not expect the old revision of a member that has just

@@ -87,6 +87,8 @@ pub(crate) struct Components {
     pub(crate) learners_max: Option<usize>,
     pub(crate) has_prefix_quotas: bool,
     pub(crate) keeps_vote: bool,
+    /// The database had applied nothing when this node started.
+    pub(crate) started_blank: bool,
     pub(crate) slow_request_threshold: Duration,
 }
 
@@ -112,6 +114,11 @@ impl Node {
             () = self.0.driver.role().wait_leader(Option::is_some) => Ok(()),
             () = self.0.host.wait_ended() => Err(Unavailable::Stopped.into()),
         }
+    }
+
+    /// Whether this node started without data. Until it [serves](Self::serving), its state is then empty or partly loaded.
+    pub fn started_blank(&self) -> bool {
+        self.0.started_blank
     }
 
     /// One line on the durability of an acknowledged write, or `None` if the manifest is not known yet.

@@ -59,6 +59,10 @@ async fn send_slices(
     observed: &mut Observed<'_>,
 ) -> Result<(), Status> {
     check(&request)?;
+    if request.serializable {
+        service.require_data(cx.deadline).await?;
+    }
+
     let access = Access::read(&request.key, &request.range_end);
     if service.checks_access() {
         service.authorize(cx, &access).await?;

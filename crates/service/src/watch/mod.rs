@@ -13,6 +13,7 @@ mod tests;
 
 pub(crate) use session::ended;
 
+use crate::context::RequestContext;
 use crate::errors::{cancelled, no_leader, server_stopped};
 use crate::metrics::Metrics;
 use crate::rpc::Rpc;
@@ -56,7 +57,7 @@ pub(crate) async fn watch(
     let cx = service.context(metadata, Rpc::Watch)?;
     if !service.has_caught_up() {
         // Boxed, so that the future of a stream stays small.
-        Box::pin(caught_up(service, cx.require_leader, responses)).await?;
+        Box::pin(caught_up(service, &cx, responses)).await?;
     }
 
     let identity = service.node.identity();
@@ -79,8 +80,8 @@ pub(crate) async fn watch(
 }
 
 /// Waits until the node has caught up for the first time since it started. Before that, a watch without a start revision
-/// would begin in the past.
-async fn caught_up(service: &Service, require_leader: bool, responses: &mut dyn Responses) -> Result<(), Status> {
+/// would begin in the past. A node without data may never catch up, so it sends its client elsewhere.
+async fn caught_up(service: &Service, cx: &RequestContext, responses: &mut dyn Responses) -> Result<(), Status> {
     let mut caught_up = service.caught_up.subscribe();
     tokio::select! {
         biased;
@@ -88,7 +89,8 @@ async fn caught_up(service: &Service, require_leader: bool, responses: &mut dyn 
         _ = caught_up.wait_for(|&caught_up| caught_up) => Ok(()),
         () = responses.gone() => Err(cancelled()),
         () = service.dismissing_clients() => Err(server_stopped()),
-        () = service.node.leader_lost(), if require_leader => Err(no_leader()),
+        () = service.node.leader_lost(), if cx.require_leader => Err(no_leader()),
+        Err(refusal) = service.require_data(cx.deadline) => Err(refusal),
     }
 }
 

@@ -174,6 +174,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, .. } = opened;
     let Local { database: Database { db, readers, identity, commit_mark, term_starts, .. }, point, store } = local;
     manifest.expected = Expected::Newest;
+    let started_blank = store.visible_index() == LogIndex(0);
 
     let config = Arc::new(settings.config.clone());
     let host = Arc::new(Host::new(settings.contains_panics));
@@ -251,7 +252,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
         conditions: Conditions::new(config.node_id.clone()), probes: Default::default(), index_cache_error: Default::default(),
-        refill_error: Default::default(),
+        refill_error: Default::default(), started_blank: started_blank,
         cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keeps_vote(),
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
         slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()
