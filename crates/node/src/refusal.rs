@@ -80,7 +80,7 @@ pub enum Refusal {
     MovedAway { data_dir: PathBuf, store: String, earlier: String },
     #[error(
         "the local database in {data_dir} has data, but is not registered in the bucket {store}, which was emptied, holds \
-         another cluster named {name:?}, or has removed or replaced this node: correct NETSY_STORAGE_URL, or \
+         another cluster named {name:?}, or has removed, replaced or forgotten this node: correct NETSY_STORAGE_URL, or \
          storage.bucket_name, storage.key_prefix and the endpoint; if the bucket was emptied, follow \"When the bucket is \
          gone\" in docs/disasters.md; if it has lost only this node's registration, start the node again once the \
          Primary has rewritten that; to join the cluster that is there now, move the data directory away"

@@ -158,8 +158,8 @@ impl Hub {
         self.slots.read().len() >= SLOTS_MAX
     }
 
-    /// Returns the node's slot, creating it if needed, or `None` if there are too many. Slots are never removed, so
-    /// callers may keep them.
+    /// Returns the node's slot, creating it if needed, or `None` if there are too many. No slot is removed while a caller
+    /// keeps it.
     pub(crate) fn slot_or_new(&self, node_id: &NodeId) -> Option<Arc<Slot>> {
         if let Some(slot) = self.slot(node_id) {
             return Some(slot);
@@ -169,6 +169,15 @@ impl Hub {
             return None;
         }
         Some(slots.entry(node_id.clone()).or_insert_with(|| Slot::new(node_id.clone())).clone())
+    }
+
+    /// Frees the node's slot, unless it has a connection or a task uses it.
+    pub(crate) fn forget(&self, node_id: &NodeId) {
+        let mut slots = self.slots.write();
+        let is_idle = |slot: &Arc<Slot>| Arc::strong_count(slot) == 1 && slot.newest().is_none();
+        if slots.get(node_id).is_some_and(is_idle) {
+            slots.remove(node_id);
+        }
     }
 
     /// Registers an established connection.
@@ -388,5 +397,12 @@ mod tests {
 
         assert!(hub.is_full());
         assert!(hub.slot_or_new(&node_id("another")).is_none());
+
+        let in_use = hub.slot(&node_id("n1"));
+        hub.forget(&node_id("n1"));
+        assert!(hub.is_full());
+        drop(in_use);
+        hub.forget(&node_id("n1"));
+        assert!(!hub.is_full());
     }
 }

@@ -119,6 +119,11 @@ impl Peers {
         }
     }
 
+    /// Frees what is held for a node that has departed, unless it is dialed or connected.
+    pub fn forget(&self, node_id: &NodeId) {
+        self.0.hub.forget(node_id);
+    }
+
     /// A handle to a peer, or `None` if it was never dialed or connected.
     pub fn peer(&self, node_id: &NodeId) -> Option<Peer> {
         self.0.hub.slot(node_id).map(Peer)

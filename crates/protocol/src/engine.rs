@@ -217,6 +217,7 @@ impl Engine {
             Event::ListNodes => self.nodes.refresh_soon(self.now),
             Event::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
             Event::WithholdVote { node, withheld } => self.nodes.withhold_vote(node, withheld),
+            Event::ForgetNodes(nodes) => self.nodes.forget(&nodes, &mut self.outbox),
             Event::SetElections(elections) => self.on_set_elections(elections),
             Event::RewriteManifest => {
                 if let Some(primary) = &mut self.primary {

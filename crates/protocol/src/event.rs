@@ -210,6 +210,8 @@ pub enum Event {
     /// Whether a Primary takes the vote of `node` even while it runs, and gives it none. The driver withholds the vote
     /// of a member that is being removed, or has been (R26).
     WithholdVote { node: NodeId, withheld: bool },
+    /// These nodes have departed, and their registrations are gone.
+    ForgetNodes(Vec<NodeId>),
     /// An operator changes who elects the Primary (R10).
     SetElections(Elections),
     /// A Primary is to write the manifest again under R10, so that the driver can update fields that the engine does not

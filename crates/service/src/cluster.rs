@@ -103,6 +103,7 @@ pub(crate) async fn member_remove(
 
 /// Removes a node from the cluster. The error says why it stays.
 pub(crate) async fn remove(service: &Service, cx: &RequestContext, name: String) -> Result<(), Status> {
+    let name = service.node.lost_member_named(&name).map_or(name, |node_id| node_id.to_string());
     let name = NodeId::new(name).map_err(|e| Status::new(Code::InvalidArgument, format!("netsy: {e}")))?;
     if service.node.is_etcd_member(&name) {
         return change(

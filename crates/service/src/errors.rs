@@ -94,7 +94,8 @@ pub(crate) fn stalled(reason: &str) -> Status {
 
 /// The node started with an empty database, and has not caught up yet.
 pub(crate) fn no_data() -> Status {
-    let message = "netsy: this member started without data and has not caught up yet: use another member, or see `netsy status`";
+    let message =
+        "netsy: this member started without data and has not caught up yet: use another member, or see `netsy status`";
     Status::new(Code::Unavailable, message)
 }
 

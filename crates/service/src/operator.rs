@@ -118,7 +118,7 @@ pub(crate) async fn move_bucket(
         cluster_uid: view.cluster_uid.map(|uid| uid.to_string()).unwrap_or_default(),
         store: view.store,
         claim: view.claim.map(|claim| claim.to_string()).unwrap_or_default(),
-        voters: view.voters.iter().map(NodeId::to_string).collect(),
+        voters: view.voters.iter().map(|voter| service.node.name_for_operator(voter)).collect(),
         spare_voters: u32::try_from(view.spare_voters).unwrap_or(u32::MAX),
         next_number: view.next_number,
     }))

@@ -76,6 +76,17 @@ impl Registration {
         extras::REMOVED_AT_MS.get(&self.extra).unwrap_or_default()
     }
 
+    /// When the registration was last marked as stopped; 0 if that is not recorded.
+    pub fn stopped_at(&self) -> UnixMillis {
+        extras::STOPPED_AT_MS.get(&self.extra).unwrap_or_default()
+    }
+
+    /// Marks the registration as stopped.
+    pub fn stop(&mut self, now: UnixMillis) {
+        self.stopped = true;
+        extras::STOPPED_AT_MS.set(&mut self.extra, &now);
+    }
+
     /// Removes the member permanently.
     pub fn remove(&mut self, now: UnixMillis) {
         self.set_membership(&Membership { removed: true, ..self.membership().unwrap_or_default() });

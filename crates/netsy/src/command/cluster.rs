@@ -1,6 +1,7 @@
 //! `netsy cluster`: displays or changes the replication settings and the bucket of a running cluster.
 
 use super::cluster_move::{self, MoveArgs};
+use super::member_names::MemberNames;
 use super::node_client::{NodeArgs, describe_cluster};
 use super::terminal::say;
 use anyhow::ensure;
@@ -43,9 +44,11 @@ pub struct SetArgs {
 }
 
 pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
-    let (view, elections): (ClusterView, ElectionsView) = match command {
-        ClusterCommand::Move(args) => return cluster_move::run(args),
-        ClusterCommand::Show(ShowArgs { node }) => (node.call("Cluster", &ClusterRequest {})?, read_elections(&node)?),
+    match command {
+        ClusterCommand::Move(args) => cluster_move::run(args),
+        ClusterCommand::Show(ShowArgs { node }) => {
+            show(&node, node.call("Cluster", &ClusterRequest {})?, &read_elections(&node)?)
+        }
         ClusterCommand::Set(SetArgs { quorum, copies_min, elections, node }) => {
             let sets_numbers = quorum.is_some() || copies_min.is_some();
             ensure!(sets_numbers || elections.is_some(), "nothing to set: pass --quorum, --copies-min or --elections");
@@ -63,10 +66,13 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
             } else {
                 node.call("Cluster", &ClusterRequest {})?
             };
-            (view, set.map_or_else(|| read_elections(&node), Ok)?)
+            show(&node, view, &set.map_or_else(|| read_elections(&node), Ok)?)
         }
-    };
+    }
+}
 
+fn show(node: &NodeArgs, view: ClusterView, elections: &ElectionsView) -> anyhow::Result<()> {
+    let view = MemberNames::fetch(node).in_view(view);
     say(&format!("{}elections {}\n", describe_cluster(&view), elections.elections.escape_debug()))
 }
 

@@ -9,8 +9,6 @@ use netsy_api::printable;
 use netsy_node::report::{Bucket, Cluster, ClusterStatus, Database, Election, Node, Snapshot, Writes};
 
 const UNKNOWN: &str = "unknown";
-/// With more departed nodes, the table only counts them.
-const DEPARTED_ROWS_MAX: usize = 5;
 
 /// Formats a status, with rates since the previous sample.
 pub(super) fn format_status(before: &ClusterStatus, now: &ClusterStatus) -> String {
@@ -120,23 +118,8 @@ fn slow_nodes(status: &ClusterStatus) -> String {
 fn node_table(status: &ClusterStatus) -> String {
     let head = ["NODE", "ROLE", "CONNECTED", "LAG", "UPLOAD LAG", "VERSION", "CLIENT URLS"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
-
-    // A group that replaces its machines collects departed nodes for as long as it exists.
-    let departed = status.nodes.iter().filter(|node| has_departed(node)).count();
-    let omits_departed = departed > DEPARTED_ROWS_MAX;
-    let listed = status.nodes.iter().filter(|node| !(omits_departed && has_departed(node)));
-    rows.extend(listed.map(|node| node_row(node, &status.seen_by)));
-
-    let mut table = aligned(rows);
-    if omits_departed {
-        table.push_str(&format!("{departed} nodes have left; --json lists them\n"));
-    }
-    table
-}
-
-fn has_departed(node: &Node) -> bool {
-    let has_role = node.primary || node.elector || node.voter || node.voter_lost;
-    node.stopped && !has_role
+    rows.extend(status.nodes.iter().map(|node| node_row(node, &status.seen_by)));
+    aligned(rows)
 }
 
 fn node_row(node: &Node, seen_by: &str) -> Vec<String> {
@@ -406,20 +389,6 @@ mod tests {
         // The node restarted between the samples.
         let again = format_status(&status(3_000, 100, 50), &status(500, 3, 1));
         assert!(again.contains("writes      unknown: the node restarted"), "{again}");
-    }
-
-    #[test]
-    fn many_departed_nodes_take_one_line() {
-        let mut status = status(1_000, 100, 50);
-        let departed = Node { name: "gone".to_owned(), stopped: true, ..Node::default() };
-        status.nodes.extend(vec![departed.clone(); DEPARTED_ROWS_MAX]);
-        assert_eq!(node_table(&status).matches("gone").count(), DEPARTED_ROWS_MAX);
-
-        status.nodes.push(departed);
-        status.nodes[2].stopped = true;
-        let table = node_table(&status);
-        assert!(!table.contains("gone") && table.contains("\nn3 "), "{table}");
-        assert!(table.ends_with("\n6 nodes have left; --json lists them\n"), "{table}");
     }
 
     #[test]

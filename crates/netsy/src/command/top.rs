@@ -1,5 +1,6 @@
 //! `netsy top`: what loads the cluster. Each node counts the requests that it receives, and this command merges the tables.
 
+use super::member_names::MemberNames;
 use super::node_client::NodeArgs;
 use super::node_connection::Connected;
 use super::output::base64;
@@ -40,7 +41,11 @@ pub fn run(args: &TopArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     let collected = runtime.block_on(collect(&args.node))?;
     let rows = merge(&collected.tables, &args.sort, args.limit);
-    say(&if args.json { format!("{:#}\n", to_json(&collected, &rows)) } else { format_top(&collected, &rows) })
+    let names = MemberNames::fetch(&args.node);
+    if args.json {
+        return say(&format!("{:#}\n", to_json(&collected, &rows, &names)));
+    }
+    say(&format_top(&collected, &rows, &names))
 }
 
 async fn collect(args: &NodeArgs) -> anyhow::Result<Collected> {
@@ -128,12 +133,12 @@ fn merge(tables: &[TopResponse], sort: &str, limit: usize) -> Vec<RequestLoad> {
     rows
 }
 
-fn format_top(collected: &Collected, rows: &[RequestLoad]) -> String {
-    let nodes: Vec<&str> = collected.tables.iter().map(|table| table.node_id.as_str()).collect();
+fn format_top(collected: &Collected, rows: &[RequestLoad], names: &MemberNames) -> String {
+    let nodes: Vec<&str> = collected.tables.iter().map(|table| names.name(&table.node_id)).collect();
     let window_ms = collected.tables.iter().map(|table| table.window_ms).max().unwrap_or(0);
     let mut out = format!("requests to {} in the last {} s\n", nodes.join(", "), window_ms.div_ceil(1_000));
     for (node, error) in &collected.missing {
-        out.push_str(&format!("not included: {node}: {error}\n"));
+        out.push_str(&format!("not included: {}: {error}\n", names.name(node)));
     }
 
     if rows.is_empty() {
@@ -159,11 +164,17 @@ fn format_top(collected: &Collected, rows: &[RequestLoad]) -> String {
     out
 }
 
-fn to_json(collected: &Collected, rows: &[RequestLoad]) -> Value {
-    let nodes: Vec<Value> =
-        collected.tables.iter().map(|table| json!({ "node": table.node_id, "window_ms": table.window_ms })).collect();
-    let missing: Vec<Value> =
-        collected.missing.iter().map(|(node, error)| json!({ "node": node, "error": error })).collect();
+fn to_json(collected: &Collected, rows: &[RequestLoad], names: &MemberNames) -> Value {
+    let nodes: Vec<Value> = collected
+        .tables
+        .iter()
+        .map(|table| json!({ "node": table.node_id, "name": names.name(&table.node_id), "window_ms": table.window_ms }))
+        .collect();
+    let missing: Vec<Value> = collected
+        .missing
+        .iter()
+        .map(|(node, error)| json!({ "node": node, "name": names.name(node), "error": error }))
+        .collect();
     let row = |row: &RequestLoad| {
         json!({
             "method": row.method,
@@ -207,7 +218,11 @@ mod tests {
         assert_eq!(ranked("time", 9), ["Range 1", "Txn 2", "Put 30", " 5"]);
         assert_eq!(ranked("requests", 1), ["Put 30", " 8"]);
         let rows = merge(&tables, "time", 9);
-        let text = format_top(&Collected { tables, missing: vec![("n3".to_owned(), "down".to_owned())] }, &rows);
+        let text = format_top(
+            &Collected { tables, missing: vec![("n3".to_owned(), "down".to_owned())] },
+            &rows,
+            &MemberNames::default(),
+        );
         assert!(text.contains("not included: n3: down\n") && !text.contains('\u{1b}'), "{text}");
     }
 }

@@ -10,6 +10,7 @@ use crate::cluster::peers::PeerLinks;
 use crate::cluster::registrations::{Claim, restore};
 use crate::cluster::{Registry, encryption, resumption};
 use crate::error::StartError;
+use crate::host::clock::unix_millis;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, record_outcome};
@@ -526,8 +527,10 @@ pub(crate) async fn mark_stopped(
             break;
         }
 
+        let mut stopped = current;
+        stopped.stop(unix_millis());
+
         // The reach is how far the object log is known to extend. Recording it lets a later start notice missing chunks.
-        let mut stopped = stored::Registration { stopped: true, ..current };
         if let Some(reach) = store.reach() {
             reach.record(&mut stopped.extra);
         }

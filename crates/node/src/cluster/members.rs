@@ -99,6 +99,11 @@ impl Members {
         self.known().filter(|member| member.decided.standing == Standing::Lost)
     }
 
+    /// The nodes that joined by themselves, and have stopped.
+    pub(crate) fn left(&self) -> impl Iterator<Item = &Member> {
+        self.known().filter(|member| member.decided.standing == Standing::Left)
+    }
+
     /// The members that MemberList reports on the node that runs the database `me`.
     pub(crate) fn listed(&self, me: &Voter, has_vote: impl Fn(&NodeId) -> bool) -> Vec<&Member> {
         let is_listed = |member: &&Member| match member.decided.standing {
@@ -109,6 +114,19 @@ impl Members {
             Standing::Lost | Standing::Removed => false,
         };
         self.known().filter(is_listed).collect()
+    }
+
+    /// Whether MemberRemove has removed `node`.
+    pub(crate) fn is_removed(&self, node: &NodeId) -> bool {
+        self.get(node).is_some_and(Member::is_removed)
+    }
+
+    /// The name that an operator knows `node` by: etcd's `--name`, or the node ID if that name is missing or ambiguous.
+    pub(crate) fn name<'a>(&'a self, node: &'a NodeId) -> &'a str {
+        let name = self.get(node).map_or("", |member| member.announced.name.as_str());
+        let mut others = self.current().filter(|other| other.id != *node);
+        let is_ambiguous = others.any(|other| other.announced.name == name || other.id.as_str() == name);
+        if name.is_empty() || is_ambiguous { node.as_str() } else { name }
     }
 
     /// Whether `node` is known to run in etcd mode, whatever its standing.
@@ -159,6 +177,11 @@ impl Member {
 
     pub(crate) fn is_removed(&self) -> bool {
         self.decided.standing == Standing::Removed
+    }
+
+    /// Whether the node has left by itself, or was removed.
+    pub(crate) fn has_departed(&self) -> bool {
+        matches!(self.decided.standing, Standing::Left | Standing::Removed)
     }
 }
 
@@ -284,6 +307,26 @@ mod tests {
             let members = members(vec![named("other", automatic())], vec![announced]);
             assert_eq!(members.get(&id("n")).expect("known").decided.standing, standing);
         }
+    }
+
+    #[test]
+    fn a_member_goes_by_its_name_unless_another_member_shares_that() {
+        let called = |node: &str, name: &str| {
+            let mut registration = named(node, automatic());
+            registration.set_membership(&Membership { name: name.to_owned(), ..Membership::default() });
+            registration
+        };
+        let records = vec![
+            called("a", "One"),
+            removed(called("b", "One")),
+            called("c", "two"),
+            called("d", "two"),
+            called("e", ""),
+        ];
+        let members = members(records, vec![]);
+
+        let names = ["a", "c", "e", "unknown"].map(|node| members.name(&id(node)).to_owned());
+        assert_eq!(names, ["One", "c", "e", "unknown"]);
     }
 
     #[test]

@@ -48,6 +48,8 @@ use tokio::time::Instant;
 
 /// After a slow or failed read, the cached registrations are used for this long without another attempt.
 const READ_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// How many of the nodes that have left keep their registrations, and so can return with their disks.
+pub(crate) const DEPARTED_NODES_KEPT: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits for the cluster to meet `condition`, and returns whether it did in time.
@@ -75,6 +77,8 @@ pub(crate) struct Registry {
     pub(crate) resumes_from: Mutex<Option<u64>>,
     /// The manifest, a registration or a connection has changed, so the member list may lack a start.
     pub(crate) changed: Notify,
+    /// More than [`DEPARTED_NODES_KEPT`] nodes have left.
+    pub(crate) has_many_departed: Notify,
     /// What this node's own settings state.
     stated_durability: StatedDurability,
     /// The settings that the manifest must change to, while it is weaker than a member has stated.
@@ -118,6 +122,7 @@ impl Registry {
             complete_until: Mutex::default(),
             resumes_from: Mutex::default(),
             changed: Notify::new(),
+            has_many_departed: Notify::new(),
             stated_durability,
             required_durability: watch::Sender::default(),
             durability_announced_in: Mutex::default(),
@@ -280,6 +285,9 @@ impl Registry {
 
         cached.known = Arc::new(registrations);
         cached.members = Arc::new(Members::new(&cached.list, &cached.known));
+        if cached.members.left().count() > DEPARTED_NODES_KEPT {
+            self.has_many_departed.notify_one();
+        }
         if is_listing {
             cached.read_at = Some(Instant::now());
             cached.failed_at = None;

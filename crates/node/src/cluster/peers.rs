@@ -8,6 +8,7 @@ use netsy_api::ids::NodeId;
 use netsy_net::tls::PeerTls;
 use netsy_peer::{ForwardRequest, Outcome, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
+use netsy_protocol::manifest::Manifest;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -22,6 +23,8 @@ pub(crate) struct PeerLinks {
     failures: Mutex<BTreeMap<NodeId, LinkFailures>>,
     /// The node that last responded at each stable peer URL of the settings.
     found: Mutex<BTreeMap<String, NodeId>>,
+    /// The removed members that the last call of [`Self::set_nodes`] left out.
+    left_out: Mutex<BTreeSet<NodeId>>,
 }
 
 /// What went wrong with one peer since this node started.
@@ -74,13 +77,43 @@ impl PeerLinks {
     /// counts until it is removed, even while it is stopped.
     pub(crate) fn expected(&self, registry: &Registry) -> BTreeSet<NodeId> {
         let members = registry.members();
-        let others = members.known().filter(|other| other.id != registry.me.node_id);
-        let etcd_members = others.filter(|other| other.is_etcd_member() && !other.is_removed());
+        let etcd_members = members.current().filter(|other| other.is_etcd_member() && other.id != registry.me.node_id);
         let mut expected: BTreeSet<_> = etcd_members.map(|member| member.id.clone()).collect();
 
         let dialed = self.get().map(Peers::traffic).unwrap_or_default();
-        expected.extend(dialed.into_iter().map(|(node_id, _)| node_id));
+        expected.extend(dialed.into_iter().map(|(node_id, _)| node_id).filter(|node| !members.is_removed(node)));
         expected
+    }
+
+    /// The removed members that are not to be dialed. A removed member needs its connections only to give up its vote, and to
+    /// receive its tombstone while it is still connected.
+    fn gone_for_good(&self, registry: &Registry) -> BTreeSet<NodeId> {
+        let members = registry.members();
+        let removed = members.known().filter(|member| member.is_removed()).map(|member| &member.id);
+        removed.filter(|node| !self.is_in_use(node, registry)).cloned().collect()
+    }
+
+    /// Whether `node` is connected, or an election may need it.
+    pub(crate) fn is_in_use(&self, node: &NodeId, registry: &Registry) -> bool {
+        let takes_part = |manifest: Arc<Manifest>| {
+            let mut participants = manifest.voters.iter().chain(&manifest.kept);
+            participants.any(|voter| voter.node_id == *node)
+        };
+        self.connected_for(node).is_some() || registry.manifest().is_some_and(takes_part)
+    }
+
+    /// Whether [`Self::set_nodes`] would now leave out other members than it last did.
+    pub(crate) fn dials_outdated_members(&self, registry: &Registry) -> bool {
+        let gone = self.gone_for_good(registry);
+        *self.left_out.lock() != gone
+    }
+
+    /// Drops what is recorded about a node that has departed.
+    pub(crate) fn forget(&self, node: &NodeId) {
+        self.failures.lock().remove(node);
+        if let Some(peers) = self.get() {
+            peers.forget(node);
+        }
     }
 
     /// A heartbeat is due: counts it as unsent for each expected node that has no connection.
@@ -147,12 +180,17 @@ impl PeerLinks {
         urls
     }
 
-    /// Connects to the nodes that have not stopped and have a peer address. Does nothing until this node listens.
+    /// Connects to the nodes that have a peer address, unless they have stopped or are gone for good. Does nothing until this
+    /// node listens.
     pub(crate) fn set_nodes(&self, nodes: Vec<RegisteredNode>, registry: &Registry) {
         let members = registry.members();
+        let gone = self.gone_for_good(registry);
+        self.left_out.lock().clone_from(&gone);
         let Some(peers) = self.get() else { return };
 
-        let running = nodes.into_iter().filter(|node| !node.stopped && !node.address.is_empty());
+        let is_dialed =
+            |node: &RegisteredNode| !node.stopped && !node.address.is_empty() && !gone.contains(&node.node_id);
+        let running = nodes.into_iter().filter(is_dialed);
         peers.set_address_lists(running.map(|RegisteredNode { node_id, address, .. }| {
             let urls = self.urls_to_dial(&node_id, address, &members);
             (node_id, urls)

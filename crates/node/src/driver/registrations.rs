@@ -9,6 +9,7 @@ use crate::object_log::loader::LoadEvents;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_protocol::event::Event;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -27,7 +28,7 @@ impl Drop for WithheldVote<'_> {
     fn drop(&mut self) {
         // The lock keeps a tombstone from being adopted between the two steps.
         let _in_order = self.driver.newest_listing.lock();
-        let withheld = self.driver.context.registry.members().get(&self.node).is_some_and(Member::is_removed);
+        let withheld = self.driver.context.registry.members().is_removed(&self.node);
         self.driver.handle(Event::WithholdVote { node: self.node.clone(), withheld });
     }
 }
@@ -82,6 +83,8 @@ impl Driver {
             }
         }
 
+        self.forget_departed(&before, &after);
+
         // The engine notices only a new first URL in the bucket.
         let must_dial = |member: &Member| {
             let urls = &member.decided.peer_urls;
@@ -91,6 +94,24 @@ impl Driver {
         };
         if after.known().any(must_dial) {
             self.dial_peers();
+        }
+    }
+
+    /// Drops all that this process holds about the departed nodes whose registrations are gone.
+    fn forget_departed(&self, before: &Members, after: &Members) {
+        let peers = &self.workers.peers;
+        let remaining: BTreeSet<_> = after.known().map(|member| &member.id).collect();
+        let gone = before.known().filter(|member| member.has_departed() && !remaining.contains(&member.id));
+        let unused = gone.filter(|member| !peers.is_in_use(&member.id, &self.context.registry));
+        let forgotten: Vec<_> = unused.map(|member| member.id.clone()).collect();
+        if forgotten.is_empty() {
+            return;
+        }
+
+        self.handle(Event::ForgetNodes(forgotten.clone()));
+        for node in &forgotten {
+            peers.forget(node);
+            self.context.metrics.forget_peer(node);
         }
     }
 

@@ -62,6 +62,9 @@ impl Driver {
                 if self.role.is_primary() || !self.role.has_leader() {
                     self.workers.peers.count_unsent_heartbeats(&self.context.registry);
                 }
+                if self.workers.peers.dials_outdated_members(&self.context.registry) {
+                    self.dial_peers();
+                }
             }
 
             let deadline = self.timer.deadline.lock().take();

@@ -6,6 +6,7 @@
 
 mod change;
 mod copies;
+mod departed;
 mod flags;
 mod join;
 pub(crate) mod members;
@@ -57,6 +58,22 @@ impl Node {
         let member = members.get(node_id)?;
         let has_name = member.is_etcd_member() && !member.announced.name.is_empty();
         has_name.then(|| member.announced.name.clone())
+    }
+
+    /// How commands and metrics name a node: by its member name, or else by its node ID.
+    pub fn name_for_operator(&self, node_id: &NodeId) -> String {
+        self.0.registry.members().name(node_id).to_owned()
+    }
+
+    /// The member with this name that a recovery has declared lost, unless the name is a node's ID. No listing has such a
+    /// member, so a command cannot look it up.
+    pub fn lost_member_named(&self, name: &str) -> Option<NodeId> {
+        let members = self.0.registry.members();
+        if members.known().any(|member| member.id.as_str() == name) {
+            return None;
+        }
+        let named = members.lost().find(|member| member.announced.name.eq_ignore_ascii_case(name));
+        named.map(|member| member.id.clone())
     }
 
     /// The node with this member id, among the registrations last read.

@@ -12,6 +12,7 @@ use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::rejection::Rejection;
 use netsy_protocol::status::Status;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -56,7 +57,7 @@ pub struct NodeView {
     pub kept: Option<Incarnation>,
     /// Whether it is reachable: it is connected, or is this node.
     pub answers: bool,
-    /// Whether it stopped gracefully or was removed.
+    /// Whether it stopped gracefully, or was added and has not started yet.
     pub stopped: bool,
     /// The last index of its log, if this node knows it.
     pub log_end: Option<LogIndex>,
@@ -110,7 +111,10 @@ impl Node {
         self.view_of(&members, &status).await
     }
 
-    /// Builds the cluster view from `members` and the engine's `status`. The view has every node, whatever its standing.
+    /// Builds the cluster view from `members` and the engine's `status`.
+    ///
+    /// The view has the nodes that MemberList reports. It adds those whose votes still count, and those that have connected
+    /// since `members` was read.
     pub(crate) async fn view_of(&self, members: &Members, status: &Status) -> ClusterView {
         let node = &self.0;
         let manifest = status.manifest.clone();
@@ -118,12 +122,12 @@ impl Node {
         let kept = manifest.as_ref().and_then(|m| m.kept.clone());
         let connected = node.peers.connected();
 
-        let names: std::collections::BTreeSet<NodeId> = members
-            .known()
-            .map(|member| member.id.clone())
-            .chain(voters.iter().chain(&kept).map(|v| v.node_id.clone()))
-            .chain([node.config.node_id.clone()])
-            .collect();
+        let listed = members.listed(&node.registry.me.voter(), |_| false);
+        let mut names: BTreeSet<NodeId> = listed.into_iter().map(|member| member.id.clone()).collect();
+        names.extend(voters.iter().chain(&kept).map(|voter| voter.node_id.clone()));
+        let is_returning = |id: &NodeId| members.get(id).is_some_and(|member| !member.is_removed());
+        names.extend(connected.iter().map(|remote| remote.node_id.clone()).filter(is_returning));
+        names.insert(node.config.node_id.clone());
 
         let nodes = names.into_iter().map(|node_id| {
             let member = members.get(&node_id);

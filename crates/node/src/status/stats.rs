@@ -92,6 +92,8 @@ pub struct PrimaryStats {
 pub struct ReplicaStats {
     /// The replica's name.
     pub node_id: NodeId,
+    /// Its member name, or else its node ID.
+    pub name: String,
     /// `None` if it has acknowledged nothing to this Primary.
     pub lag: Option<Lag>,
     /// Whether it has been heard from recently.
@@ -125,13 +127,16 @@ impl Node {
     pub fn stats(&self) -> NodeStats {
         let node = &self.0;
         let status = node.driver.status();
+        let members = node.registry.members();
+        let registered = status.nodes.iter().filter(|n| !n.node.stopped && !members.is_removed(&n.node.node_id));
 
         let leads = matches!(status.role, Role::Primary | Role::HandingOver);
         let acting = if leads { node.driver.role().acting() } else { None };
         let primary = acting.map(|primary| {
-            let others = status.nodes.iter().filter(|n| n.node.node_id != node.config.node_id && !n.node.stopped);
+            let others = registered.clone().filter(|n| n.node.node_id != node.config.node_id);
             let replicas = others.map(|n| ReplicaStats {
                 node_id: n.node.node_id.clone(),
+                name: members.name(&n.node.node_id).to_owned(),
                 lag: n.held.map(|held| Lag {
                     entries: status.end.0.saturating_sub(held.0),
                     bytes: primary.window.bytes_after(held),
@@ -149,7 +154,6 @@ impl Node {
             }
         });
 
-        let registered = status.nodes.iter().filter(|n| !n.node.stopped);
         let elector = status.is_elector.then(|| ElectorStats {
             registered: registered.clone().count(),
             healthy: registered.filter(|n| n.healthy).count(),

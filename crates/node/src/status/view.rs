@@ -210,7 +210,8 @@ pub(super) async fn progress_of(
 /// Returns the cached members, refreshed if a peer appears to have started or stopped since the registrations were read.
 async fn current_members(node: &Arc<Components>) -> Arc<Members> {
     let cached = node.registry.members();
-    let running = cached.known().filter(|member| !member.announced.is_stopped && member.id != node.config.node_id);
+    let others = cached.known().filter(|member| !member.is_removed() && member.id != node.config.node_id);
+    let running = others.filter(|member| !member.announced.is_stopped);
     let registered: BTreeMap<_, _> = running.map(|member| (&member.id, member.announced.incarnation)).collect();
     let remotes = node.peers.connected();
     let connected: BTreeMap<_, _> = remotes.iter().map(|remote| (&remote.node_id, remote.incarnation)).collect();

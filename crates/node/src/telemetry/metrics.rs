@@ -257,6 +257,10 @@ impl Metrics {
         self.round_trips.lock().entry(node_id.clone()).or_default().clone()
     }
 
+    pub(crate) fn forget_peer(&self, node_id: &NodeId) {
+        self.round_trips.lock().remove(node_id);
+    }
+
     /// Updates the lease counters for a write that created an entry.
     pub(crate) fn lease(&self, outcome: &Outcome) {
         let count = match outcome {

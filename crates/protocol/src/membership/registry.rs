@@ -115,6 +115,19 @@ impl Registry {
         }
     }
 
+    /// Drops the entries of departed nodes, except those whose votes may still count.
+    pub(crate) fn forget(&mut self, departed: &[NodeId], outbox: &mut Outbox) {
+        for node in departed {
+            let may_vote = self.delegated.contains(node) || self.resting.contains(node);
+            if *node != self.me && !may_vote {
+                self.nodes.remove(node);
+                self.held_learners.remove(node);
+                self.withheld.remove(node);
+            }
+        }
+        self.publish(outbox);
+    }
+
     pub(crate) fn mark_running(&mut self, node: &NodeId, outbox: &mut Outbox) {
         if let Some(known) = self.nodes.get_mut(node).filter(|known| known.stopped) {
             known.stopped = false;

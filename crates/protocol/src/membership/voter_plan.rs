@@ -24,6 +24,9 @@ const PLAN_INTERVAL: Millis = 100;
 const REPLACE_INTERVAL: Millis = 2_000;
 /// After an outage, unregistered voters get this long to register before a change revokes their witnesses (R11).
 const REGISTRATION_WAIT: Millis = 10_000;
+/// Beyond this many member IDs, the manifest drops those of forgotten nodes. It exceeds any `quorum` or `copies_min`, so the
+/// number of IDs still shows whether the cluster's nodes could have committed on their disks (R32).
+const MEMBER_IDS_KEPT: usize = 128;
 
 /// The desired voters, and the nodes that still need a member ID.
 struct Plan {
@@ -46,6 +49,21 @@ impl Plan {
             }
         }
     }
+}
+
+/// The nodes whose member IDs `manifest` can drop. A default ID follows from the name, so a node that returns gets it again.
+fn surplus_member_ids(manifest: &Manifest, is_known: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+    let is_named = |node: &NodeId| {
+        let mut voters = manifest.voters.iter().chain(&manifest.kept);
+        let mut primaries = manifest.previous.iter().chain([&manifest.primary]);
+        voters.any(|voter| voter.node_id == *node) || primaries.any(|primary| primary.node_id == *node)
+    };
+    let is_surplus = |(node, id): &(&NodeId, &u64)| {
+        !is_known(node) && !is_named(node) && **id == default_member_id(&manifest.cluster_id, node)
+    };
+
+    let excess = manifest.members.len().saturating_sub(MEMBER_IDS_KEPT);
+    manifest.members.iter().filter(is_surplus).take(excess).map(|(node, _)| node.clone()).collect()
 }
 
 impl Primary {
@@ -168,7 +186,11 @@ impl ChangeHandler<'_> {
         let new_members = plan.iter().flat_map(|plan| &plan.members);
         let spare_ids: Vec<u64> = new_members.map(|_| self.random.next() >> 1).collect();
         let cluster_id = self.config.cluster_id.clone();
+        let surplus = surplus_member_ids(&self.primary.manifest, |node| self.nodes.get(node).is_some());
         self.begin_with(elections, |new| {
+            for node in &surplus {
+                new.members.remove(node);
+            }
             new.quorum = quorum;
             new.copies_min = copies;
             new.read_lease = read_lease;
@@ -450,5 +472,27 @@ impl Engine {
             self.revoke_if_wanted();
             self.advance_shutdown();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::manifest;
+
+    #[test]
+    fn only_the_default_ids_of_forgotten_nodes_are_dropped_and_only_beyond_the_bound() {
+        let id = |name: &str| NodeId::new(name).expect("a name");
+        let mut manifest = manifest(&["a"], -1);
+        let cluster = manifest.cluster_id.clone();
+        let member = |node: NodeId| (node.clone(), default_member_id(&cluster, &node));
+
+        manifest.members = (0..MEMBER_IDS_KEPT - 3).map(|number| member(id(&format!("n{number:03}")))).collect();
+        manifest.members.extend([member(id("a")), member(id("b-known")), (id("c-imported"), 7)]);
+        let surplus = |manifest: &Manifest| surplus_member_ids(manifest, |node| node.as_str() == "b-known");
+        assert!(surplus(&manifest).is_empty());
+
+        manifest.members.extend([member(id("x")), member(id("y"))]);
+        assert_eq!(surplus(&manifest), [id("n000"), id("n001")]);
     }
 }

@@ -139,10 +139,11 @@ fn states(service: &Service, stats: &NodeStats, page: &mut Page) {
         receipts if receipts > 0 => format!("static:{receipts}"),
         _ => "majority".to_owned(),
     };
+    let name = service.node().name_for_operator(&identity.node_id);
     let labels = [
         ("version", env!("CARGO_PKG_VERSION")),
         ("cluster_id", identity.cluster_name.as_str()),
-        ("node_id", identity.node_id.as_str()),
+        ("node_id", name.as_str()),
         ("quorum_config", quorum.as_str()),
     ];
     page.head(MetricType::GAUGE, "netsy_info", "This node's version, identity and quorum configuration.");
@@ -379,19 +380,19 @@ fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let name = "netsy_primary_replica_lag_entries";
     page.head(MetricType::GAUGE, name, "Entries that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
-        page.sample(&[("node_id", replica.node_id.as_str())], lag.entries);
+        page.sample(&[("node_id", replica.name.as_str())], lag.entries);
     }
 
     let name = "netsy_primary_replica_lag_bytes";
     page.head(MetricType::GAUGE, name, "Bytes that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
-        page.sample(&[("node_id", replica.node_id.as_str())], lag.bytes);
+        page.sample(&[("node_id", replica.name.as_str())], lag.bytes);
     }
 
     let name = "netsy_primary_replica_receipt_age_seconds";
     page.head(MetricType::GAUGE, name, "Time since the replica's last receipt or heartbeat.");
     for (replica, silent) in replicas().filter_map(|replica| Some((replica, replica.silent_for?))) {
-        page.sample(&[("node_id", replica.node_id.as_str())], silent.as_secs_f64());
+        page.sample(&[("node_id", replica.name.as_str())], silent.as_secs_f64());
     }
 
     let age = stats.receipt_age.as_ref().map(Duration::as_secs_f64);

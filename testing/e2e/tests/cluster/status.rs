@@ -140,7 +140,8 @@ async fn await_rows(nodes: &Nodes, observers: [usize; 2], subject: usize, wanted
         for observer in observers {
             let text = nodes.command(observer, &["status", "--json"]).expect("a status");
             let status: Value = serde_json::from_str(&text).expect("JSON");
-            let row = &status["nodes"][subject - 1];
+            let mut all = status["nodes"].as_array().expect("nodes").iter();
+            let row = all.find(|row| row["name"] == format!("n{subject}")).unwrap_or(&Value::Null);
             if row[wanted] != true {
                 return Err(format!("n{observer} does not report {wanted}: {row}"));
             }
@@ -161,7 +162,15 @@ async fn status_follows_a_node_that_stops_and_returns_with_a_new_database() {
     let subject = 1 + roles.iter().position(|(_, role)| role == "voter").expect("a node without another role");
     let observers = [subject % 3 + 1, (subject + 1) % 3 + 1];
     nodes.node(subject).stop().await;
-    await_rows(&nodes, observers, subject, "stopped").await;
+    for observer in observers {
+        retry(12, async || {
+            let text = nodes.command(observer, &["status", "--json"])?;
+            let status: Value = serde_json::from_str(&text).expect("JSON");
+            if status["nodes"].as_array().expect("nodes").len() == 2 { Ok(()) } else { Err(text) }
+        })
+        .await;
+    }
+
     nodes.node(subject).wipe_local_database();
     nodes.node(subject).start_again().await;
     for row in await_rows(&nodes, observers, subject, "connected").await {

@@ -24,6 +24,8 @@ const OUTAGE_READ_TIMEOUT: Duration = Duration::from_millis(100);
 const SLOW_READ: Duration = Duration::from_millis(300);
 /// How long a peer that the bucket cannot confirm gets to report its boot counter. Its registered address may be outdated.
 const BOOT_TIMEOUT: Duration = Duration::from_millis(250);
+/// With this many confirmed processes, those that are neither connected nor voters are dropped.
+const CONFIRMED_MAX: usize = 1_024;
 
 /// Why a peer may not connect. Both nodes log it.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +72,11 @@ impl Admission {
         let applicant = Applicant { node, remote, known, is_delegated_voter };
 
         if applicant.admit().await? == Admitted::ByRegistration {
-            self.0.lock().insert(voter.node_id, remote.session);
+            let mut confirmed = self.0.lock();
+            if confirmed.len() >= CONFIRMED_MAX {
+                confirmed.retain(|peer, _| node.peers.is_in_use(peer, &node.registry));
+            }
+            confirmed.insert(voter.node_id, remote.session);
         }
         Ok(())
     }

@@ -132,6 +132,7 @@ impl Node {
         host.spawn_until_stop("listings while hidden", hidden::run(peers.clone(), driver.clone()));
         host.spawn_until_stop("member list", driver.clone().follow_member_list());
         host.spawn_until_stop("recording starts", node.clone().record_starts());
+        host.spawn_until_stop("forgetting departed nodes", node.clone().forget_departed_nodes());
         host.spawn_until_stop("refill", Refiller::new(node.clone(), buckets.clone()).run());
 
         // A node that starts from its disk alone registers once it can use the bucket.

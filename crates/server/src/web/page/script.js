@@ -3,8 +3,6 @@
 const EVERY_MS = 2000;
 const SHOWN_MS = 120000;
 const UNKNOWN = "unknown";
-// With more departed nodes, the page only counts them.
-const DEPARTED_ROWS_MAX = 5;
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
@@ -97,11 +95,6 @@ function withRemedies(lines, { conditions = [], nodes }) {
   });
   const unquoted = problems.filter((condition) => !completed.some((line) => line.includes(condition.message + advice(condition))));
   return [...completed, ...unquoted.map((condition) => `node ${condition.node} reports: ${condition.message}${advice(condition)}`)];
-}
-
-function hasDeparted(node) {
-  const hasRole = node.primary || node.elector || node.voter || node.voter_lost;
-  return node.stopped && !hasRole;
 }
 
 // The lines and the level of the verdict: a cluster that has lost a minority still serves.
@@ -308,17 +301,13 @@ function show(status) {
     ["Revision", count(cluster.revision)],
   ]);
   const own = nodes.find((node) => node.name === status.seen_by);
-  const departed = nodes.filter(hasDeparted).length;
-  const omitsDeparted = departed > DEPARTED_ROWS_MAX;
-  const listed = omitsDeparted ? nodes.filter((node) => !hasDeparted(node)) : nodes;
-  rows("nodes", listed.map((node) => nodeRow(node, status.seen_by, own)), "None.");
+  rows("nodes", nodes.map((node) => nodeRow(node, status.seen_by, own)), "None.");
   const notes = cluster.survives ? [`Durability: ${cluster.survives}.`] : [];
-  if (omitsDeparted) notes.push(`${count(departed)} nodes have left.`);
   if (cluster.migration) notes.push(`Migration from etcd at ${cluster.migration.from.join(", ")}: ${cluster.migration.state}.`);
   if (cluster.encryption) {
     notes.push(`The bucket is encrypted, and ${cluster.encryption.plaintext_remains ? "older" : "no"} plaintext remains.`);
   }
-  if (listed.some((node) => node.lag_entries === null)) notes.push("A node's lag is unknown unless the Primary is reachable and has heard from it.");
+  if (nodes.some((node) => node.lag_entries === null)) notes.push("A node's lag is unknown unless the Primary is reachable and has heard from it.");
   if (nodes.some((node) => node.known_by === "report" && node.lag_entries > 0)) notes.push("≤: as of its last heartbeat.");
   byId("nodes-note").textContent = notes.join(" ");
   facts("database", [

@@ -3,11 +3,14 @@
 use super::members::{Members, assert_refused, member, member_at, recover_without_disks, voters};
 use super::outages::cached_voters;
 use crate::cluster::metrics;
+use futures::FutureExt;
 use netsy_api::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    self as pb, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
+use netsy_clients::auth_client::AuthClient;
+use netsy_clients::watch_client::WatchClient;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Server, eventually, retry};
+use netsy_e2e::{Server, eventually, ops, retry};
 use std::time::Duration;
 
 fn joiner(members: &Members, peer_url: &str) -> Server {
@@ -65,6 +68,10 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
         let output = second.command(&[command, &["--endpoints", second.address()]].concat()).unwrap();
         assert!(output.lines().any(|line| line.trim_start().starts_with("second ")), "{output}");
     }
+    let top = second.command(&["top", "--endpoints", second.address()]).unwrap();
+    assert!(top.starts_with("requests to second, Member-0 "), "{top}");
+    let found = metrics::scrape(&members.servers[0]).await;
+    assert!(found.keys().any(|series| series.contains("node_id=\"second\"")), "{found:?}");
     let again = cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
     assert_eq!(again.message(), "etcdserver: can only promote a learner member");
 
@@ -83,6 +90,15 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     cluster.member_remove(MemberRemoveRequest { id: first }).await.unwrap();
     assert!(members.servers[0].wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
     assert_refused(&mut members.servers[0], "permanently removed").await;
+    eventually("no command lists it", || {
+        let listed = second.command(&["member", "list", "--endpoints", second.address()]).unwrap();
+        !listed.lines().any(|line| line.trim_start().starts_with("Member-0 "))
+    })
+    .await;
+    let top = second.command(&["top", "--endpoints", second.address()]).unwrap();
+    assert!(!top.contains("not included"), "{top}");
+    let peer = format!("\"{first:x}\"");
+    metrics::until(&second, "an end of the dialing", |found| !found.keys().any(|series| series.contains(&peer))).await;
     assert!(second.client().await.get("key").await.is_some());
     let last = cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
     assert!(last.message().contains("not enough started members"), "{last}");
@@ -92,6 +108,40 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
 fn copies_min_is(server: &Server, copies: usize) -> bool {
     let settings = server.command(&["cluster", "show", "--endpoints", server.address()]).unwrap();
     settings.contains(&format!("copies_min {copies}:"))
+}
+
+#[tokio::test]
+async fn a_member_that_has_lost_its_disk_reveals_no_empty_state() {
+    let mut members = Members::new(1, "http", &[]);
+    members.start().await;
+    let server = &mut members.servers[0];
+    server.client().await.put("key", "value").await;
+    server.stop().await;
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+    server.spawn();
+    let list = ["member", "list", "--endpoints", server.address()];
+    eventually("it can be examined", || server.command(&list).is_ok()).await;
+
+    let client = server.client().await;
+    let read = pb::RangeRequest { serializable: true, ..ops::get("key") };
+    let operation = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(read.clone())) };
+    let txn = pb::TxnRequest { success: vec![operation], ..Default::default() };
+    let no_requests = futures::stream::pending::<pb::WatchRequest>();
+    let refusals = tokio::join!(
+        async { client.range(read.clone()).await.err() },
+        async { client.kv().txn(txn).await.err() },
+        async { client.kv().range_stream(read.clone()).await?.into_inner().message().await }.map(Result::err),
+        async { client.maintenance().hash(pb::HashRequest {}).await.err() },
+        async { client.maintenance().hash_kv(pb::HashKvRequest::default()).await.err() },
+        async { client.lease().lease_leases(pb::LeaseLeasesRequest {}).await.err() },
+        async { AuthClient::new(client.channel()).auth_status(pb::AuthStatusRequest {}).await.err() },
+        async { WatchClient::new(client.channel()).watch(no_requests).await?.into_inner().message().await }
+            .map(Result::err),
+    );
+    for refusal in <[_; 8]>::from(refusals) {
+        let refusal = refusal.expect("a refusal");
+        assert!(refusal.code() == tonic::Code::Unavailable && refusal.message().contains("without data"), "{refusal}");
+    }
 }
 
 #[tokio::test]
