@@ -158,6 +158,20 @@ impl ClusterManifest {
         self.raise_feature_level(FeatureLevel::MIN);
     }
 
+    /// Whether a move has written this manifest, and no Primary has seen the bucket's first snapshot since.
+    pub fn awaits_snapshot(&self) -> bool {
+        extras::AWAITS_SNAPSHOT.get(&self.extra) == Some(true)
+    }
+
+    /// The field is left out unless it is true.
+    pub fn set_awaits_snapshot(&mut self, awaits: bool) {
+        if awaits {
+            extras::AWAITS_SNAPSHOT.set(&mut self.extra, &true);
+        } else {
+            self.extra.shift_remove(extras::AWAITS_SNAPSHOT.name);
+        }
+    }
+
     pub fn set_moved_to(&mut self, destination: &Destination) {
         extras::MOVED_TO.set(&mut self.extra, destination);
         self.raise_feature_level(FeatureLevel::MIN);

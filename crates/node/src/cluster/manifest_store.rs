@@ -23,7 +23,7 @@ use netsy_objects::{Bucket, BucketError, Object, Version, layout};
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Registrations listed at a time.
@@ -74,6 +74,8 @@ pub(crate) struct ManifestStore {
     cluster_uid: OnceLock<ClusterIdentity>,
     /// The furthest reach in any manifest, lock or registration read.
     reach: Mutex<Option<LogReach>>,
+    /// This process has seen a snapshot in a bucket whose manifest awaited its first.
+    has_seen_first_snapshot: AtomicBool,
     /// The keyring's current key follows the newest manifest.
     pub(crate) keyring: Arc<Keyring>,
     /// Held while [`Self::propose_encryption`]'s result lives.
@@ -123,6 +125,7 @@ impl ManifestStore {
             unreadable: Mutex::default(),
             cluster_uid: OnceLock::new(),
             reach: Mutex::default(),
+            has_seen_first_snapshot: AtomicBool::new(false),
         }
     }
 
@@ -318,6 +321,18 @@ impl ManifestStore {
         self.newest.lock().as_ref().map_or(0, ClusterManifest::moves)
     }
 
+    /// Whether the cluster has moved to this bucket, and its first snapshot may be yet to come (R31). Until then, the bucket
+    /// lacks the log and has lost nothing.
+    pub(crate) fn awaits_snapshot(&self) -> bool {
+        let is_recorded = self.newest.lock().as_ref().is_some_and(ClusterManifest::awaits_snapshot);
+        is_recorded && !self.has_seen_first_snapshot.load(Ordering::Relaxed)
+    }
+
+    /// Ends [`Self::awaits_snapshot`]. The next write of the manifest records that.
+    pub(crate) fn observe_first_snapshot(&self) {
+        self.has_seen_first_snapshot.store(true, Ordering::Relaxed);
+    }
+
     /// The voters of the [newest](Self::newest) manifest.
     pub(crate) fn voters(&self) -> Vec<VoterId> {
         self.newest().map(|manifest| manifest.voters).unwrap_or_default()
@@ -431,6 +446,10 @@ impl ManifestStore {
         let proposed = *self.proposed_copies_min_automatic.lock();
         manifest.set_copies_min_automatic(proposed.unwrap_or_else(|| self.is_copies_min_automatic()));
 
+        if self.has_seen_first_snapshot.load(Ordering::Relaxed) {
+            manifest.set_awaits_snapshot(false);
+        }
+
         // After a conflict or an unknown outcome, the stored manifest's nonce shows whether this write took effect.
         let is_mine = |stored: &ClusterManifest| {
             let identities = stored.cluster_uid().zip(manifest.cluster_uid());
@@ -533,7 +552,7 @@ impl ManifestStore {
         Ok(registrations)
     }
 
-    /// The registration that a listing has shown with this `tag`. The bucket keeps those of departed nodes for R11, so they
+    /// The registration that a listing has shown with this `tag`. The bucket keeps those of recently departed nodes for R11, so they
     /// are read again only once their tag changes.
     async fn listed_registration(
         &self,

@@ -200,6 +200,17 @@ pub(crate) async fn repair(
     Ok(())
 }
 
+/// Writes every known registration to the destination of a move (R31).
+pub(crate) async fn copy_all(registry: &Registry, destination: &ManifestStore) -> Result<(), StartError> {
+    for node in registry.known_registrations().iter().map(|known| &known.node_id) {
+        // The member list may have changed during the previous write.
+        if let Some(known) = registry.known_registration(node) {
+            publish(destination, &known, Claim::Record).await?;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -63,6 +63,7 @@ pub(crate) struct Remains {
     pub(crate) seq: ChunkSeq,
     /// An object with a later term, or with an entry that the Primary lacks.
     pub(crate) ahead: Option<String>,
+    has_snapshot: bool,
 }
 
 impl Remains {
@@ -94,7 +95,8 @@ impl Remains {
             }
             (None, _) => None,
         };
-        Ok(Self { seq: listing.end().max(snapshot.map_or(ChunkSeq(0), |at| at.seq)), ahead })
+        let seq = listing.end().max(snapshot.map_or(ChunkSeq(0), |at| at.seq));
+        Ok(Self { seq, ahead, has_snapshot: snapshot.is_some() })
     }
 }
 
@@ -174,6 +176,13 @@ impl Loader {
             return Ok(BucketResult::Unknown);
         }
 
+        // R31: the load may have preceded the first snapshot. A gap after that snapshot would be damage, so load again.
+        let store = &self.registry.store;
+        if store.awaits_snapshot() && remains.has_snapshot {
+            store.observe_first_snapshot();
+            return Ok(BucketResult::Unknown);
+        }
+
         let seq = ChunkSeq(remains.seq.max(self.local.uploaded().seq).0 + GAP_CHUNKS);
         let applied = self.state.applied_index();
         let readers = self.local.readers.clone();
@@ -182,11 +191,20 @@ impl Loader {
         let point = self.log_thread.with(move |db| point_at(db, &readers, end(applied.min(db.end().index)))).await??;
         let Some(point) = point else { return Ok(BucketResult::Unknown) };
 
-        tracing::warn!(
-            event = "log_gap_skipped",
-            revision = point.revision.0,
-            "the object log has lost chunks, and continues after a gap; some earlier revisions cannot be restored any more"
-        );
+        let revision = point.revision.0;
+        if store.awaits_snapshot() {
+            tracing::info!(
+                event = "new_log_begun",
+                revision,
+                "the object log of the new bucket begins at this revision"
+            );
+        } else {
+            tracing::warn!(
+                event = "log_gap_skipped",
+                revision,
+                "the object log has lost chunks, and continues after a gap; some earlier revisions cannot be restored any more"
+            );
+        }
         *self.progress.loaded.lock() = Some(point);
         self.registry.store.guard.damaged.notify_one();
         Ok(BucketResult::Loaded(Some(fact(&point))))

@@ -305,17 +305,30 @@ impl Refiller {
         }
         LogReach::from(&uploaded).record(&mut manifest.extra);
 
+        // Only a snapshot can stand in for the entries that stay in the old bucket.
+        let has_entries = LogReach::of(&manifest.extra).is_some_and(|reach| reach.last_index.0 > 0);
+        if moved_here.is_some() {
+            manifest.set_awaits_snapshot(has_entries);
+        }
+
         if let Some(data_key) = store.keyring.current_object() {
             // The write is create-only, because the bucket may have a newer wrapping of the key.
             data_key.write(&*self.buckets.control, None).await?;
         }
-        registrations::repair(&node.registry, bucket, |_| Some(Claim::Record)).await?;
+        if moved_here.is_some() {
+            registrations::copy_all(&node.registry, bucket).await?;
+        } else {
+            registrations::repair(&node.registry, bucket, |_| Some(Claim::Record)).await?;
+        }
         if matches!(bucket.swap(replaced.version(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
         }
 
         if moved_here.is_some() {
-            node.bucket_checker.expect_empty_log();
+            // Once the bucket is unblocked, every task must know that it has no snapshot yet.
+            if let Some(written) = bucket.newest() {
+                store.observe(&written);
+            }
             tracing::info!(event = "new_bucket_begun", "wrote the manifest to the new bucket; a snapshot follows");
             return Ok(true);
         }

@@ -13,6 +13,8 @@ use crate::upkeep::results::CheckResults;
 use crate::upkeep::verdict::Restorability;
 use crate::write::primary::Primary;
 use netsy_bucket::log::ObjectLog;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::list_snapshots;
 use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
 use netsy_bucket::verify::{HistoryStart, ScrubBudget, Verdict, Verifier};
 use netsy_objects::BucketError;
@@ -101,8 +103,8 @@ pub(crate) struct CheckState {
     /// Locked for a whole check and its repair.
     verifier: tokio::sync::Mutex<Verifier>,
     conditions: tokio::sync::Mutex<ConditionCheck>,
-    /// This node has begun the destination of a move, which has no snapshot yet.
-    is_log_empty: AtomicBool,
+    /// This node could not write the first snapshot of a move's destination, so the lack of it is a fault.
+    pub(super) has_first_snapshot_failed: AtomicBool,
 }
 
 impl BucketChecker {
@@ -149,11 +151,6 @@ impl BucketChecker {
             () = primary.ended() => {}
             () = checks => {}
         }
-    }
-
-    /// Makes the next check write a snapshot without reporting the lack of one as damage.
-    pub(crate) fn expect_empty_log(&self) {
-        self.checks.is_log_empty.store(true, Ordering::Relaxed);
     }
 
     /// A pass in an earlier term may be days old.
@@ -206,6 +203,17 @@ impl BucketChecker {
         verdict
     }
 
+    /// Looks for a move's first snapshot before the check does, so that its arrival meanwhile is not taken for damage.
+    async fn prepare_check(&self) -> Result<(), ReadError> {
+        self.repair_data_keys().await?;
+
+        let store = &self.snapshotter.registry.store;
+        if store.awaits_snapshot() && !list_snapshots(&**self.object_log.bucket()).await?.is_empty() {
+            store.observe_first_snapshot();
+        }
+        Ok(())
+    }
+
     /// The check reads with the keys in memory, so it would not notice that the bucket has lost them.
     async fn repair_data_keys(&self) -> Result<(), BucketError> {
         let bucket = self.object_log.bucket();
@@ -231,9 +239,9 @@ impl BucketChecker {
 
     async fn check(&self, verifier: &mut Verifier, budget: ScrubBudget, with_control: bool) -> Verdict {
         let began = Instant::now();
-        let mut verdict = match self.repair_data_keys().await {
+        let mut verdict = match self.prepare_check().await {
             Ok(()) => verifier.check(&self.object_log, self.local.uploaded(), budget).await,
-            Err(error) => Verdict::Inconclusive(error.into()),
+            Err(error) => Verdict::Inconclusive(error),
         };
         if matches!(verdict, Verdict::Intact { .. })
             && let Err(error) = self.check_other_objects(with_control).await
@@ -241,10 +249,15 @@ impl BucketChecker {
             verdict = Verdict::Inconclusive(error.into());
         }
 
-        // The repair that follows writes the first snapshot of a move's destination. If it fails, the next check reports that.
-        let is_conclusive = !matches!(verdict, Verdict::Inconclusive(_));
-        let is_log_empty = is_conclusive && self.checks.is_log_empty.swap(false, Ordering::Relaxed);
-        if is_log_empty && matches!(verdict, Verdict::Damaged(_)) {
+        let store = &self.snapshotter.registry.store;
+        if store.awaits_snapshot() && matches!(verdict, Verdict::Intact { .. }) {
+            store.observe_first_snapshot();
+        }
+
+        // The destination of a move has lost nothing. The repair that follows writes its first snapshot.
+        let has_failed = self.checks.has_first_snapshot_failed.load(Ordering::Relaxed);
+        let is_being_filled = store.awaits_snapshot() && !has_failed;
+        if is_being_filled && matches!(verdict, Verdict::Damaged(_)) {
             return verdict;
         }
 

@@ -1,14 +1,23 @@
 //! Repairs the bucket with a new chunk and a snapshot that covers it. No object is overwritten or deleted.
 
+use crate::cluster::control::ControlEvents;
 use crate::error::TaskError;
 use crate::upkeep::check::BucketChecker;
 use netsy_runtime::simulation::{self, Point};
+use std::sync::atomic::Ordering;
 
 impl BucketChecker {
     pub(crate) async fn repair_or_log(&self) {
-        if let Err(reason) = self.repair().await {
-            tracing::error!(event = "bucket_repair_failed", %reason, "the bucket could not be repaired");
+        let Err(reason) = self.repair().await else { return };
+
+        // A move restarts the Primary too. Its successor then writes the new bucket's first snapshot.
+        if self.snapshotter.registry.store.awaits_snapshot() {
+            if self.driver.is_leaving() || !self.driver.role().is_primary() {
+                return;
+            }
+            self.checks.has_first_snapshot_failed.store(true, Ordering::Relaxed);
         }
+        tracing::error!(event = "bucket_repair_failed", %reason, "the bucket could not be repaired");
     }
 
     async fn repair(&self) -> Result<(), TaskError> {

@@ -94,7 +94,13 @@ impl Snapshotter {
             let work = async {
                 let last = match &mut last {
                     Some(last) => last,
-                    none => none.insert(self.newest().await?),
+                    none => {
+                        let newest = self.newest().await?;
+                        if self.leaves_first_snapshot_to_primary(&newest) {
+                            return Ok(());
+                        }
+                        none.insert(newest)
+                    }
                 };
                 let tail = self.local.uploaded();
                 let mut gc_due = last_gc.elapsed() >= GC_INTERVAL;
@@ -188,6 +194,12 @@ impl Snapshotter {
                 self.delegate_snapshots();
             }
         }
+    }
+
+    /// R31: the Primary's check writes the first snapshot of a move's destination, at a chunk that it has uploaded there. The
+    /// last chunk that this node knows may be in the old bucket, and no log would follow a snapshot of that.
+    fn leaves_first_snapshot_to_primary(&self, newest: &Last) -> bool {
+        self.registry.store.awaits_snapshot() && newest.covers == LogPoint::START
     }
 
     /// Delegates snapshots to another node, if there is one. The Primary writes them only if no replica can.

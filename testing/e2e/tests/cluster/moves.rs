@@ -80,6 +80,13 @@ fn set_variable(server: &mut Server, name: &str, value: &str) {
     env.push((name.to_owned(), value.to_owned()));
 }
 
+fn assert_reports_no_loss(server: &Server) {
+    let log = server.whole_log();
+    for loss in ["bucket_damaged", "bucket_metadata_damaged", "log_gap_skipped", "registration_restored"] {
+        assert!(!log.contains(loss), "{loss}: {log}");
+    }
+}
+
 async fn discard_disks(servers: &mut [Server]) {
     for server in servers {
         server.stop().await;
@@ -140,8 +147,9 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
     await_success(&servers[0], &["status", "--check"]).await;
     let acknowledged = load.stop().await;
     for server in servers.iter() {
-        assert!(!server.whole_log().contains("bucket_damaged"), "{}", server.whole_log());
+        assert_reports_no_loss(server);
     }
+    servers[0].command(&["verify", &new]).unwrap();
 
     let last_of_old = servers[0].command(&["backup", "--bucket", &old, "--to", &backup]).unwrap_err();
     assert!(last_of_old.contains(&format!("has moved to {new}")), "{last_of_old}");
@@ -304,4 +312,41 @@ async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
     discard_disks(std::slice::from_mut(server)).await;
     server.start_again().await;
     assert_serves(server, &["load/1".into(), "load/2".into()]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_before_the_first_snapshot_leaves_the_new_bucket_intact() {
+    let settings =
+        r#""replication": { "copies_min": 1, "elections": "voters" }, "snapshot": { "threshold_records": 1 },"#;
+    let mut nodes = Nodes::new(1, settings);
+    nodes.hold("snapshots");
+    nodes.start().await;
+    nodes.node(1).client().await.put("load/1", "value").await;
+    nodes.await_output(&["status", "--json"], |status| status.contains("\"elects_without_bucket\": true")).await;
+    let new = nodes.directory().join("new");
+    nodes.command(1, &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
+
+    let old = nodes.store().display().to_string();
+    nodes.node(1).stop().await;
+    nodes.hold("bucket-check");
+    nodes.hold("start.sealed");
+    let server = nodes.node(1);
+    let (_, config) = server.options_mut().template.as_mut().unwrap();
+    *config = config.replace(&old, new.to_str().unwrap());
+    server.spawn();
+    eventually("the new log begins", || server.log_since_start().contains("new_log_begun")).await;
+
+    // A snapshot is due, and the last chunk that the node knows is in the old bucket.
+    nodes.step("snapshots").await;
+    assert!(!nodes.node(1).log_since_start().contains("snapshot_written"));
+    nodes.node(1).kill();
+
+    for held in ["snapshots", "bucket-check", "start.sealed"] {
+        nodes.release(held);
+    }
+    let server = nodes.node(1);
+    server.start_again().await;
+    await_success(server, &["status", "--check"]).await;
+    server.command(&["verify", &url(&new)]).unwrap();
+    assert_reports_no_loss(server);
 }
