@@ -158,7 +158,7 @@ pub type Result<T, E = BucketError> = std::result::Result<T, E>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// Total time for all attempts of one operation. It then fails with [`ErrorKind::Unavailable`], or with `Unclear`
-    /// if any attempt of a write had an unknown outcome.
+    /// if any attempt of a write had an unknown outcome. The first attempt of a large write does not count.
     pub max_age: Duration,
     /// The initial backoff. It doubles, with jitter, up to `pause_max`.
     pub pause_min: Duration,
@@ -266,6 +266,11 @@ pub trait Bucket: Send + Sync + fmt::Debug {
         RetryPolicy::default()
     }
 
+    /// How long the link to the store may now need for a write of `bytes`. Zero if the bucket does not measure it.
+    fn transfer_time(&self, _bytes: u64) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether [`crate::probe`] can detect anything that opening the bucket did not.
     fn needs_probe(&self) -> bool {
         true
@@ -291,6 +296,8 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     }
 }
 
+/// From this size on, the time of a write says more about the link's bandwidth than about its latency.
+pub(crate) const LARGE_WRITE_BYTES: u64 = 256 << 10;
 /// Longest key with its prefix, in bytes. S3 and GCS allow 1,024.
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Longest segment of a key, in bytes: the file system limit, less space for suffixes.

@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::time::Instant;
 
 use async_trait::async_trait;
@@ -397,6 +398,10 @@ impl Bucket for CountedBucket {
 
     fn retry_policy(&self) -> RetryPolicy {
         self.inner.retry_policy()
+    }
+
+    fn transfer_time(&self, bytes: u64) -> Duration {
+        self.inner.transfer_time(bytes)
     }
 
     fn needs_probe(&self) -> bool {

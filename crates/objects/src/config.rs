@@ -49,7 +49,7 @@ pub struct BucketConfig {
     /// `STANDARD` and so on; `None` is `STANDARD`.
     pub class: Option<String>,
     pub encryption: Encryption,
-    /// Timeout of one call.
+    /// How long a request may make no progress.
     pub timeout: Duration,
     /// Total time for all attempts of one operation.
     pub retry_max_age: Duration,

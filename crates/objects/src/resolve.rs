@@ -13,7 +13,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::bucket::{Bucket, BucketError, CreateOutcome, ErrorKind, Object, Result, RetryPolicy, SwapOutcome, Version};
+use crate::bucket::{
+    Bucket, BucketError, CreateOutcome, ErrorKind, LARGE_WRITE_BYTES, Object, Result, RetryPolicy, SwapOutcome, Version,
+};
 use crate::provider::{is_throttled, timeout_for};
 
 /// How long a small write may go without a response before a copy is sent on another connection.
@@ -137,6 +139,10 @@ async fn resolve(
         let written = write_hedged(bucket, key, expected, &bytes, &mut hedges_left).await;
         // Of several copies, any may have been applied.
         unclear |= hedges_left < hedges_before;
+        // On a slow link, the first attempt alone can outlast the time for retries.
+        if tries.count == 1 && bytes.len() as u64 >= LARGE_WRITE_BYTES {
+            tries = Backoff::new(bucket.retry_policy());
+        }
 
         let error = match written {
             Ok(Some(version)) => return Ok(Resolved::Mine(version)),
@@ -189,7 +195,6 @@ async fn write_hedged(
     hedges_left: &mut u32,
 ) -> Result<Option<Version>> {
     let write = || write_once(bucket, key, expected, bytes.clone());
-    let delay = timeout_for(HEDGE_DELAY, bytes.len() as u64);
     let mut in_flight = FuturesUnordered::from_iter([write()]);
     loop {
         tokio::select! {
@@ -199,12 +204,26 @@ async fn write_hedged(
                     return written;
                 }
             }
-            () = async { tokio::time::sleep(delay).await }, if *hedges_left > 0 => {
+            () = until_overdue(bucket, bytes.len() as u64), if *hedges_left > 0 => {
                 *hedges_left -= 1;
                 bucket.repeats(key);
                 in_flight.push(write());
             }
         }
+    }
+}
+
+/// Waits until a slow link no longer explains that a write of `bytes` has no response. A copy would only slow that link down.
+async fn until_overdue(bucket: &dyn Bucket, bytes: u64) {
+    let began = Instant::now();
+    let mut delay = timeout_for(HEDGE_DELAY, bytes);
+    loop {
+        tokio::time::sleep_until(began + delay).await;
+        let explained = HEDGE_DELAY + bucket.transfer_time(bytes);
+        if explained <= delay {
+            return;
+        }
+        delay = explained;
     }
 }
 

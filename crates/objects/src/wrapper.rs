@@ -83,6 +83,10 @@ macro_rules! forward_requests {
                     self.inner().retry_policy()
                 }
 
+                fn transfer_time(&self, bytes: u64) -> std::time::Duration {
+                    self.inner().transfer_time(bytes)
+                }
+
                 fn needs_probe(&self) -> bool {
                     self.inner().needs_probe()
                 }

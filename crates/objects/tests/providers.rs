@@ -11,6 +11,7 @@ mod power_loss;
 mod probe;
 mod real_servers;
 mod resolving;
+mod slow_link;
 mod throttling;
 #[path = "../../../testing/timing.rs"]
 mod timing;

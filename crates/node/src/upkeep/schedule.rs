@@ -29,8 +29,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 100 } else {
 const FAILURES_MAX: u32 = 3;
 /// Base timeout for one round of snapshot, merge and garbage collection.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
-/// The timeout grows by the time that the database takes at this rate. A slower round counts as stalled.
-const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
+/// The timeout grows by the time that the database takes at this rate, 1 Mbit/s. A slower round counts as stalled.
+const SLOWEST_BYTES_PER_SECOND: u64 = 128 << 10;
 /// Garbage collection runs this often even without a new segment or snapshot, because retention is time-based.
 const GC_INTERVAL: Duration = Duration::from_secs(3600);
 

@@ -17,7 +17,7 @@ use crate::slow::SlowBucket;
 pub use cloud::{Wire, chain, dns_suffix};
 pub(crate) use cloud::{endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate};
 
-/// The slowest expected transfer rate, by which timeouts grow with the size of a transfer.
+/// The slowest expected rate of a local disk or a healthy link.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// The timeout for one call that transfers `bytes`.

@@ -102,6 +102,7 @@ fn bucket(
         Ok(Arc::new(builder.build().map_err(|e| BucketError::refused("open", "", chain(&e)))?))
     };
     Ok(CloudBucket {
+        uplink: wire.uplink(),
         dialect: Dialect::Gcs,
         once: build(limits.once())?,
         retrying: build(limits.retrying())?,

@@ -15,6 +15,7 @@ mod proxy;
 mod s3;
 mod symptom;
 mod trust;
+mod uplink;
 mod upload;
 mod wire;
 mod xml;
@@ -35,6 +36,7 @@ use object_store::{
 };
 
 use self::errors::{NotWritten, classify, classify_conditional, no_object};
+use self::uplink::Uplink;
 use self::upload::CloudUpload;
 use self::wire::{OfProbe, OutcomeSlot};
 use crate::bucket::{
@@ -129,6 +131,7 @@ pub(crate) struct CloudBucket {
     /// Storage class of what is written.
     class: Option<String>,
     policy: RetryPolicy,
+    uplink: Arc<Uplink>,
     name: String,
     /// `None` for the provider's own service.
     endpoint: Option<String>,
@@ -355,6 +358,10 @@ impl Bucket for CloudBucket {
 
     fn retry_policy(&self) -> RetryPolicy {
         self.policy
+    }
+
+    fn transfer_time(&self, bytes: u64) -> Duration {
+        self.uplink.transfer_time(bytes)
     }
 
     fn use_unquoted_etags(&self) -> bool {

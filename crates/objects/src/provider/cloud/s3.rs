@@ -301,6 +301,7 @@ impl<'a> Setup<'a> {
         };
 
         Ok(CloudBucket {
+            uplink: wire.uplink(),
             dialect: self.dialect.clone(),
             once: build(limits.once())?,
             retrying: build(limits.retrying())?,

@@ -18,10 +18,10 @@ use object_store::client::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::super::timeout_for;
 use super::budget::{RetryBudget, Target};
 use super::errors::{FOREIGN_404, has_throttling_code, is_stores_404, redacted};
 use super::proxy::Proxies;
+use super::uplink::Uplink;
 use super::{checksum, trust, xml};
 use crate::bucket::{BucketError, Result};
 use crate::calls::BucketMetrics;
@@ -32,6 +32,10 @@ const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Idle connections are dropped before the store is likely to close them, because a request on a closing connection
 /// gets no response.
 const IDLE_CONNECTION_MAX: Duration = Duration::from_secs(15);
+/// The kernel closes a connection whose peer accepts none of its bytes for this long. One of many on a congested link can
+/// pause for several seconds.
+#[cfg(target_os = "linux")]
+const UNACKNOWLEDGED_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 /// Size limit for an error body. S3 echoes the request in it, in several forms.
 const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 
@@ -72,7 +76,9 @@ impl OfProbe {
 pub struct Wire {
     client: reqwest::Client,
     proxies: Arc<Proxies>,
-    /// Limits the wait for the response headers, and then for each frame of the body.
+    /// Limits the wait for the response's headers.
+    uplink: Arc<Uplink>,
+    /// Limits the wait for each frame of the response's body.
     timeout: Duration,
     /// Set if requests go to the store, and not to a credential service.
     metrics: Option<Arc<BucketMetrics>>,
@@ -107,10 +113,15 @@ impl Wire {
             .http1_only()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX))
+            // Closing a connection discards what an abandoned request has left in its socket.
+            .tcp_linger(Duration::ZERO)
             .pool_idle_timeout(IDLE_CONNECTION_MAX);
+        #[cfg(target_os = "linux")]
+        let builder = builder.tcp_user_timeout(timeout.max(UNACKNOWLEDGED_TIMEOUT_MIN));
         Ok(Wire {
             client: builder.build().map_err(|e| fail(chain(&e)))?,
             proxies,
+            uplink: Arc::new(Uplink::new(timeout)),
             timeout,
             metrics: None,
             budget: None,
@@ -134,6 +145,10 @@ impl Wire {
     /// Adds Google's checksum header to each PUT.
     pub fn with_goog_hash(self) -> Wire {
         Wire { goog_hash: true, ..self }
+    }
+
+    pub(super) fn uplink(&self) -> Arc<Uplink> {
+        Arc::clone(&self.uplink)
     }
 
     /// What to append to an error of a request to `url`: its proxy, if it has one.
@@ -206,13 +221,18 @@ impl HttpService for Wire {
             let hash = checksum::goog_hash(body.clone()).await?;
             request.headers_mut().insert("x-goog-hash", hash);
         }
-        *request.body_mut() = Some(reqwest::Body::wrap(body));
+        let sending = self.uplink.begin(length);
+        *request.body_mut() = Some(reqwest::Body::wrap(sending.body(body)));
 
         set(Outcome::NoResponse);
-        let response = match tokio::time::timeout(timeout_for(self.timeout, length), self.client.execute(request)).await
-        {
-            Ok(Ok(response)) => response,
-            Ok(Err(e)) => {
+        let response = tokio::select! {
+            biased;
+            response = self.client.execute(request) => Some(response),
+            () = sending.stalled() => None,
+        };
+        let response = match response {
+            Some(Ok(response)) => response,
+            Some(Err(e)) => {
                 ended(None);
                 track_outage(None);
                 if e.is_connect() {
@@ -220,7 +240,7 @@ impl HttpService for Wire {
                 }
                 return Err(http_error(e, &proxy));
             }
-            Err(_) => {
+            None => {
                 ended(None);
                 track_outage(None);
                 if let Some(budget) = &self.budget {
@@ -230,6 +250,9 @@ impl HttpService for Wire {
                 return Err(HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(text)));
             }
         };
+        if response.status().is_success() {
+            sending.succeeded();
+        }
         ended(Some(response.status()));
         set(Outcome::Responded(response.status()));
 

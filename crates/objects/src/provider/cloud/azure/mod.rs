@@ -76,6 +76,7 @@ fn bucket(config: &BucketConfig, limits: Limits, client: AzureClient) -> Result<
 
     let prefix = prefix_of(config)?;
     Ok(CloudBucket {
+        uplink: client.wire.uplink(),
         once: build(limits.once())?,
         retrying: build(limits.retrying())?,
         endpoint: Some(client.account.url.clone()),
