@@ -5,21 +5,22 @@
 //! DATA_DIR/member.etcd   what etcd had in `member`, unchanged
 //! ```
 //!
-//! etcd exits if it cannot create `member/snap`, before it opens its WAL, wherever that is. A regular file would stop it
-//! too, but also netsy 0.5, to which a cluster must be able to roll back.
+//! etcd exits if it cannot create `member/snap`, before it opens its WAL, wherever that is. On a file system without
+//! symbolic links, `member` is a regular file that says why. Elsewhere it must be the link, because netsy 0.6, to which a
+//! cluster must be able to roll back, does not start beside that file.
 
 use super::error::{ImportError, Result};
 use netsy_etcd_files::EtcdPaths;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::Path;
 
 const MEMBER: &str = "member";
 const RETIRED: &str = "member.etcd";
-/// The link's target. Every release must recognize it, so it cannot change.
+/// The link's target, or the file's content. Every release must recognize it, so it cannot change.
 const NOTICE: &str = "netsy has replaced etcd here, and has the current data: see docs/replace-etcd.md, Roll back";
 
 /// Whether etcd cannot start on `data_dir`.
@@ -33,34 +34,64 @@ pub fn etcd_paths(data_dir: &Path, wal_dir: Option<&Path>) -> EtcdPaths {
     EtcdPaths::at(data_dir.join(name), wal_dir)
 }
 
-/// Idempotent. After a crash, `member` is either still etcd's or already the link.
+/// Idempotent. After a crash, `member` is either still etcd's or already the fence.
 pub fn raise(data_dir: &Path) -> Result<()> {
     let failed = |source| ImportError::Fence { member: data_dir.join(MEMBER), source };
     if !is_raised(data_dir) {
-        replace_member(data_dir).map_err(failed)?;
+        replace_member(data_dir, link_or_file).map_err(failed)?;
     }
     // An earlier process may have been killed before its sync.
     File::open(data_dir).and_then(|directory| directory.sync_all()).map_err(failed)
 }
 
-fn replace_member(data_dir: &Path) -> io::Result<()> {
+/// Fails if [`raise`] could not rename `member`. Changes nothing.
+pub fn check(data_dir: &Path) -> Result<()> {
+    let member = data_dir.join(MEMBER);
+    if is_mount_point(&member) {
+        return Err(ImportError::Fence { member, source: Errno::BUSY.into() });
+    }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+fn is_mount_point(path: &Path) -> bool {
+    use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
+    let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_mount_point(_: &Path) -> bool {
+    false
+}
+
+/// File systems without symbolic links fail with various errors, and any other obstacle stops the file too.
+fn link_or_file(path: &Path) -> io::Result<()> {
+    symlink(NOTICE, path).or_else(|_| file(path))
+}
+
+fn file(path: &Path) -> io::Result<()> {
+    File::create_new(path)?.write_all(NOTICE.as_bytes())
+}
+
+fn replace_member(data_dir: &Path, create_fence: fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let member = data_dir.join(MEMBER);
     if !is_taken(&member) {
         DirBuilder::new().recursive(true).mode(0o700).create(data_dir)?;
-        return symlink(NOTICE, member);
+        return create_fence(&member);
     }
 
     let retired = data_dir.join(RETIRED);
     if !is_fence(&retired) {
         keep_earlier(&retired)?;
-        symlink(NOTICE, &retired)?;
+        create_fence(&retired)?;
     }
     match renameat_with(CWD, &member, CWD, &retired, RenameFlags::EXCHANGE) {
-        // The file system cannot exchange. After a crash between these steps, the next start creates the link.
+        // The file system cannot exchange. After a crash between these steps, the next start creates the fence.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
             fs::remove_file(&retired)?;
             fs::rename(&member, &retired)?;
-            symlink(NOTICE, member)
+            create_fence(&member)
         }
         exchanged => Ok(exchanged?),
     }
@@ -76,6 +107,11 @@ fn keep_earlier(retired: &Path) -> io::Result<()> {
 }
 
 fn is_fence(path: &Path) -> bool {
+    let Ok(found) = path.symlink_metadata() else { return false };
+    if found.is_file() && found.len() <= NOTICE.len() as u64 {
+        // A crash may have cut it short.
+        return fs::read(path).is_ok_and(|content| NOTICE.as_bytes().starts_with(&content));
+    }
     path.read_link().is_ok_and(|target| target == Path::new(NOTICE))
 }
 
@@ -95,8 +131,6 @@ mod tests {
     fn assert_fenced(data_dir: &Path, database: &str) {
         assert!(fs::create_dir_all(data_dir.join("member/snap")).is_err(), "etcd could start");
         assert_eq!(fs::read_to_string(etcd_paths(data_dir, None).member.join("snap/db")).unwrap(), database);
-        // What netsy 0.5 asks.
-        assert!(!EtcdPaths::new(data_dir, None).has_data().unwrap());
     }
 
     #[test]
@@ -113,7 +147,36 @@ mod tests {
             crash(directory.path());
             raise(directory.path()).unwrap();
             assert_fenced(directory.path(), "etcd's");
+            // What netsy 0.6 needs.
+            assert!(directory.path().join(MEMBER).is_symlink());
         }
+    }
+
+    #[test]
+    fn a_file_is_the_fence_where_links_do_not_exist() {
+        let crashes: [fn(&Path); 3] = [
+            |_| {},
+            |data_dir| fs::write(data_dir.join(RETIRED), "").unwrap(),
+            |data_dir| fs::rename(data_dir.join(MEMBER), data_dir.join(RETIRED)).unwrap(),
+        ];
+        for crash in crashes {
+            let directory = tempfile::tempdir().unwrap();
+            let data_dir = directory.path();
+            with_member(data_dir, "etcd's");
+            crash(data_dir);
+            replace_member(data_dir, file).unwrap();
+            assert!(is_raised(data_dir) && data_dir.join(MEMBER).is_file());
+            assert_fenced(data_dir, "etcd's");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn only_a_mount_point_fails_the_check() {
+        let directory = tempfile::tempdir().unwrap();
+        with_member(directory.path(), "etcd's");
+        check(directory.path()).unwrap();
+        assert!(is_mount_point(Path::new("/proc")));
     }
 
     #[test]

@@ -14,7 +14,7 @@ mod marker;
 mod restore;
 
 pub use error::{HostError, ImportError};
-pub use fence::{etcd_paths, raise as raise_fence};
+pub use fence::{check as check_fence, etcd_paths, raise as raise_fence};
 
 use agreement::{Choice, Relation, Reports};
 use error::Result;

@@ -53,7 +53,9 @@ pub fn settings(
     let load = |plan: Option<TlsPlan>| plan.map_or(Ok(None), TlsPlan::load_existing);
     let mut next = next_start::of(&member, &cluster, load(client_tls)?, load(peer_tls)?);
     // The default is relative to the working directory, which need not be the member's.
-    if !flags.is_set("data-dir") {
+    if flags.is_set("data-dir") {
+        crate::import::check_fence(&member.data_dir)?;
+    } else {
         next.data_dir = None;
     }
     check_first_start(&member)?;

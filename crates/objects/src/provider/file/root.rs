@@ -32,6 +32,9 @@ const LOCK_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The coarsest timestamp resolution that can distinguish versions, in nanoseconds.
 const RESOLUTION_NS_MAX: i64 = 1_000;
 
+/// The remedy for a file system that lacks something.
+const ELSEWHERE: &str = "use a bucket, or a directory on another local disk (for a node, set NETSY_STORAGE_URL to it)";
+
 pub(crate) struct Root {
     pub fs: Arc<dyn FsOps>,
     /// The directory that keys are relative to: `storage.path` and the key prefix.
@@ -85,7 +88,7 @@ impl Root {
         if let Some(kind) = host::network_file_system(&path).map_err(|e| fail("cannot be examined", e))? {
             return Err(refuse(format!(
                 "storage.path {} is on a network file system ({kind}), whose locks and syncs cannot be relied on: \
-                 use a directory on a local disk, or storage.provider \"s3\" or \"gcs\" for nodes on several machines",
+                 {ELSEWHERE}",
                 path.display()
             )));
         }
@@ -104,7 +107,7 @@ impl Root {
         if resolution_ns > RESOLUTION_NS_MAX {
             return Err(refuse(format!(
                 "storage.path {}: its file system has a timestamp resolution of {resolution_ns} ns, too coarse to \
-                 distinguish versions of an object: use ext4, xfs, btrfs or another with nanosecond timestamps",
+                 distinguish versions of an object: {ELSEWHERE}",
                 path.display()
             )));
         }
@@ -399,9 +402,9 @@ fn check_locking(path: &Path) -> Result<(), LockingError> {
 enum LockingError {
     #[error("cannot hold a lock file: {0}")]
     Open(io::Error),
-    #[error("its file system cannot lock files ({0}): use a local disk with flock support")]
+    #[error("its file system cannot lock files ({0}): {ELSEWHERE}")]
     Unsupported(io::Error),
-    #[error("its file system grants one exclusive lock twice: use a local disk with flock support")]
+    #[error("its file system grants one exclusive lock twice: {ELSEWHERE}")]
     GrantedTwice,
 }
 
