@@ -4,7 +4,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `version`, `input`, `memory`, `help` | The version, text as people type it, the allocator and help texts |
+//! | `version`, `input`, `memory`, `signals`, `help` | The version, text as people type it, the allocator, signals and help texts |
 //! | `config` | The cluster file |
 //! | `traces` | Trace export |
 //! | `log_events`, `log_filter`, `log_queue` | What the log consists of |
@@ -23,6 +23,7 @@ mod log_filter;
 mod log_queue;
 mod logs;
 mod memory;
+mod signals;
 mod traces;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -122,6 +123,8 @@ enum Command {
 
 #[allow(unsafe_code, reason = "modifies the environment")]
 fn main() -> ExitCode {
+    signals::end_pid_1_by_default();
+
     // SAFETY: no other thread has been started.
     let result = unsafe { parse_command() }.and_then(run);
     if let Err(error) = result {
@@ -154,6 +157,8 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     // These take keys, in which every byte counts.
     let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
     let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert", "usage"]);
+    // These decide where a cluster's data goes, and whether it is encrypted.
+    let configures_cluster = is_one_of(&["server", "dev", "config", "restore"]);
     let has_flag = |flag: &str| arguments.iter().any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
     let is_for_etcdctl = is_one_of(&["get"]) && !["--at", "--output", "-o"].into_iter().any(has_flag);
 
@@ -175,6 +180,9 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
 
     // Before a usage error, which a misspelled variable may explain.
     logs::config_warnings(&warnings);
+    if configures_cluster {
+        input::refuse_unknown_variables(&Cli::command())?;
+    }
     Ok(parsed.unwrap_or_else(|usage| logs::exit_with_usage(&usage)))
 }
 
@@ -184,7 +192,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Dev(args) => command::dev::run(args),
         Command::Server(args) => command::server::run(*args),
-        Command::Etcd { flags } => command::etcd::run(&flags),
+        Command::Etcd { flags } => command::etcd::run(&flags, &Cli::command()),
         Command::Status(args) => command::status::run(&args),
         Command::Usage(args) => command::usage::run(&args),
         Command::Top(args) => command::top::run(&args),

@@ -7,6 +7,7 @@
 use super::node_client::NodeArgs;
 use super::terminal::say;
 use crate::logs::LogArgs;
+use crate::signals::{self, StopSignals};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::operator::{ClusterRequest, ClusterView};
 use std::fs::File;
@@ -17,7 +18,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
 
 /// More nodes add nothing to a trial on one machine.
 pub const NODES_MAX: u16 = 9;
@@ -181,8 +181,7 @@ impl Node {
 }
 
 async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
+    let StopSignals { mut terminate, mut interrupt } = signals::take_over()?;
 
     let mut nodes = nodes_of(cluster)?;
     for node in &nodes {

@@ -1,6 +1,7 @@
 //! Runs a node as the whole process: its runtime, signals, systemd's notifications and exit status.
 
 use super::systemd;
+use crate::signals::{self, StopSignals};
 use crate::traces::Traces;
 use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
@@ -12,7 +13,7 @@ use netsy_objects::Buckets;
 use netsy_server::Server;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::task::LocalSet;
 
 /// The target of the `ready` and `durability` events.
@@ -166,8 +167,7 @@ async fn until_end(launch: &Launch, command: &dyn NodeCommand, process: &Process
 /// Resolves with the signal that stops the process. The handlers are installed at once and last across restarts: a new
 /// listener would miss a signal that arrived while the previous node was closing.
 fn stop_signal() -> anyhow::Result<impl Future<Output = SignalKind>> {
-    let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
+    let StopSignals { mut terminate, mut interrupt } = signals::take_over()?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => SignalKind::terminate(),
@@ -258,7 +258,7 @@ mod tests {
     async fn a_signal_that_comes_while_a_node_is_closed_reaches_the_next_one() {
         // Nothing polls this while a node closes.
         let stop = stop_signal().expect("handlers");
-        let mut told = signal(SignalKind::terminate()).expect("a handler");
+        let mut told = signals::take_over().expect("handlers").terminate;
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM).expect("sent");
         // A listener created after this misses the signal.
         told.recv().await;

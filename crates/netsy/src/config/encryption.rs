@@ -70,7 +70,7 @@ pub fn from_environment() -> Result<KeySettings, KeysError> {
 fn from_variables(variables: Vec<(String, String)>) -> Result<KeySettings, KeysError> {
     let mut all = Vec::<String>::new();
     let mut required = false;
-    for (name, value) in variables {
+    for (name, value) in variables.into_iter().filter(|(name, value)| !input::is_service_link(name, value)) {
         if VARIABLES.contains(&name.as_str()) {
             all.extend(value.split(',').map(|key| input::trim(key).to_owned()).filter(|key| !key.is_empty()));
         } else if REQUIRED_VARIABLES.contains(&name.as_str()) {
@@ -119,6 +119,7 @@ mod tests {
             assert_eq!(found, [Some(true), Some(false), Some(false), None]);
         }
         assert_eq!(required("NETSY_ENCRYPTION_REQUIRE", "true"), None);
+        assert_eq!(required("NETSY_ENCRYPTION_SERVICE_HOST", "10.0.0.1"), Some(false));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 #![allow(unsafe_code, reason = "modifies the environment")]
 
+use super::known_variables::{GO_ELECTION_VARIABLES, is_service_link, variables_of};
 use super::{boolean, normalize, trim};
 use clap::Command;
 use netsy_service::MIGRATION_VARIABLES;
@@ -11,19 +12,6 @@ use std::ffi::OsString;
 
 /// Prefixes of the variables that netsy or its libraries read.
 const PREFIXES: [&str; 7] = ["NETSY_", "ETCDCTL_", "AWS_", "AZURE_", "GOOGLE_", "OTEL_", "STORAGE_EMULATOR_HOST"];
-/// Prefixes of the variables that belong to the test suites.
-const TEST_PREFIXES: [&str; 3] = ["NETSY_TEST_", "NETSY_FAILPOINT", "NETSY_CRASHFS"];
-/// The test suite's own settings, which the processes that it starts inherit.
-const TEST_NAMES: [&str; 8] = [
-    "NETSY_CORRUPTIONS",
-    "NETSY_CRASH_KILLS",
-    "NETSY_E2E_SERVER",
-    "NETSY_FUZZ_SECONDS",
-    "NETSY_OWN_NETWORK",
-    "NETSY_SEED",
-    "NETSY_SHIM_FILE",
-    "NETSY_TOOLS",
-];
 const GO_BOOLEANS: [&str; 2] = ["NETSY_DEBUG", "AWS_S3_USE_PATH_STYLE"];
 
 /// Trims variables and unsets empty ones, so that clap and the cloud libraries all see the same values.
@@ -66,12 +54,6 @@ pub fn variables() -> impl Iterator<Item = (String, String)> {
     env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
-/// The variables that a command and its subcommands read.
-fn variables_of(command: &Command) -> BTreeSet<&str> {
-    let own = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
-    own.chain(command.get_subcommands().flat_map(variables_of)).collect()
-}
-
 /// Why a variable will not do what its name suggests. Values that may be secrets are not echoed.
 fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -> Option<String> {
     let configures_node = matches!(command.get_name(), "server" | "dev" | "check");
@@ -87,11 +69,7 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
         return unused.then(|| "has no effect on `netsy dev`: use its flags, or `netsy server`".to_owned());
     }
 
-    if is_for_tests(name)
-        || matches!(name, "NETSY_ENCRYPTION_KEYS" | "NETSY_ENCRYPTION_REQUIRED")
-        || name.starts_with(netsy_objects::TARGET_PREFIX)
-        || is_service_link(name, value)
-    {
+    if name.starts_with(netsy_objects::TARGET_PREFIX) || is_service_link(name, value) {
         return None;
     }
 
@@ -99,7 +77,7 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
         _ if GO_BOOLEANS.contains(&name) => {
             boolean(value).is_none().then(|| format!("{value:?} is ignored: set it to true or false"))?
         }
-        "NETSY_BIND_ELECTION" | "NETSY_ADVERTISE_ELECTION" => {
+        _ if GO_ELECTION_VARIABLES.contains(&name) => {
             "is a Go Netsy variable and has no effect: elections use the peer port".to_owned()
         }
         "NETSY_STORAGE_URL" => (command.get_name() == "dev")
@@ -118,11 +96,6 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
             return None;
         }
         _ if name.starts_with("ETCD_") => "has no effect: netsy does not read etcd's server variables".to_owned(),
-        _ if trim(name).to_ascii_uppercase().starts_with("NETSY_") => {
-            let upper = name.to_ascii_uppercase();
-            let nearest = known.iter().min_by_key(|known| strsim::damerau_levenshtein(known, &upper))?;
-            return Some(format!("is unknown and has no effect; the nearest known variable is {nearest}"));
-        }
         _ if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
             // Inline JSON credentials span lines.
             let malformed = value.contains(char::is_control) && !value.starts_with('{');
@@ -132,14 +105,4 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
     };
 
     configures_node.then_some(problem)
-}
-
-fn is_for_tests(name: &str) -> bool {
-    name.ends_with("_BIN") || TEST_NAMES.contains(&name) || TEST_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-}
-
-/// Kubernetes sets these in every pod for a Service whose name starts with `netsy` or `etcd`.
-pub fn is_service_link(name: &str, value: &str) -> bool {
-    ["_SERVICE_HOST", "_SERVICE_PORT", "_TCP"].iter().any(|part| name.contains(part))
-        || (name.ends_with("_PORT") && value.starts_with("tcp://"))
 }

@@ -1,8 +1,10 @@
 //! Normalizes arguments and environment variables in one place, before anything parses them.
 
 mod environment;
+mod known_variables;
 
-pub use environment::{is_service_link, normalize_environment, variables};
+pub use environment::{normalize_environment, variables};
+pub use known_variables::{ETCD_ALIASES, is_service_link, refuse_unknown_variables};
 
 use std::ffi::OsString;
 use std::path::Path;

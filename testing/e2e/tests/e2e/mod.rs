@@ -17,5 +17,6 @@ mod other_semantics;
 mod release_archive;
 mod restart;
 mod settings;
+mod signals;
 mod watch;
 mod watch_semantics;

@@ -119,7 +119,7 @@ fn variables_apply_or_are_reported_by_name() {
         assert_eq!(check(name, value), (true, "the configuration of node n1 is valid\n".to_owned()));
     }
     for (name, value, valid) in [
-        ("NETSY_DATADIR", "data", true),
+        ("NETSY_DATADIR", "data", false),
         ("NETSY_DATA_DIR", "~/data", true),
         ("NETSY_BIND_ELECTION", ":8443", true),
         ("NETSY_DEBUG", "maybe", true),
@@ -140,6 +140,24 @@ fn variables_apply_or_are_reported_by_name() {
         );
     }
     assert!(netsy(&["server", "--help"], &[("NETSY_DEBUG", "true")]).1.contains("[default: debug]"));
+}
+
+#[test]
+fn an_unknown_variable_stops_whatever_configures_a_cluster() {
+    netsy_only!();
+    // Each line has another mistake too, so that no node could start.
+    let commands: [&[&str]; 5] =
+        [&["server"], &["dev", "--nodes=many"], &["etcd", "--force-new-cluster"], &["config", "check"], &["restore"]];
+    for name in ["NETSY_CONFIG_FILE", "ETCD_NETSY_CONFIG_FILE"] {
+        let variables = [(name, "secret")];
+        for command in commands {
+            let (succeeded, output) = netsy(command, &variables);
+            let advice = format!("{name} is unknown (the nearest known variable is {})", name.replace("_FILE", ""));
+            assert!(!succeeded && output.contains(&advice) && !output.contains("secret"), "{command:?}: {output}");
+            assert!(netsy(&[command[0], "--help"], &variables).0, "{command:?}");
+        }
+        assert!(netsy(&["etcd", "--version"], &variables).0);
+    }
 }
 
 #[tokio::test]

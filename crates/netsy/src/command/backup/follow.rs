@@ -6,6 +6,7 @@ use super::{copy, freshness};
 use crate::command::progress;
 use crate::command::source::location::Location;
 use crate::logs;
+use crate::signals::{self, StopSignals};
 use anyhow::Context;
 use netsy_api::ids::UnixMillis;
 use netsy_backup::{Followed, Retention, now, utc};
@@ -17,7 +18,6 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 const OPEN_RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -32,8 +32,7 @@ pub fn run(
     listen_metrics: Option<SocketAddr>,
 ) -> anyhow::Result<()> {
     progress::run(async |progress| {
-        let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
-        let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
+        let StopSignals { mut terminate, mut interrupt } = signals::take_over()?;
 
         let status = watch::Sender::new(Status::new());
         let reporter =

@@ -11,16 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Variables that are not flags.
-const OTHER_VARIABLES: [&str; 8] = [
-    "ETCD_NETSY_CONFIG",
-    "ETCD_NETSY_ENCRYPTION_KEYS",
-    "ETCD_NETSY_ENCRYPTION_REQUIRED",
-    "ETCD_NETSY_STORAGE_URL",
-    "ETCD_BIN",
-    "ETCD_UNSUPPORTED_ARCH",
-    "ETCD_VERIFY",
-    "ETCD_VERSION",
-];
+const OTHER_VARIABLES: [&str; 4] = ["ETCD_BIN", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_VERSION"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
@@ -99,7 +90,8 @@ impl Flags {
 
     fn add_variable(&mut self, variable: &str, text: &str, warnings: &mut Vec<String>) -> anyhow::Result<()> {
         let Some(name) = variable.strip_prefix("ETCD_") else { return Ok(()) };
-        if text.is_empty() || OTHER_VARIABLES.contains(&variable) || input::is_service_link(variable, text) {
+        let is_no_flag = OTHER_VARIABLES.contains(&variable) || input::ETCD_ALIASES.contains(&variable);
+        if text.is_empty() || is_no_flag || input::is_service_link(variable, text) {
             return Ok(());
         }
         let name = name.to_ascii_lowercase().replace('_', "-");

@@ -51,7 +51,8 @@ pub fn arguments(line: &[OsString]) -> Option<&[OsString]> {
     line.iter().take(2).position(is_etcd).map(|at| &line[at + 1..])
 }
 
-pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
+/// `cli` is the whole binary's command line, which knows the variables.
+pub fn run(arguments: &[OsString], cli: &clap::Command) -> anyhow::Result<()> {
     let arguments = arguments.iter().map(|argument| {
         argument.to_str().map(str::to_owned).with_context(|| format!("{argument:?} is not valid UTF-8: rename it"))
     });
@@ -60,6 +61,8 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
         Request::Version => return say(&version()),
         Request::Run(flags) => flags,
     };
+
+    crate::input::refuse_unknown_variables(cli)?;
 
     let mut warnings = vec![];
     let settings = Settings::read(command_line.clone(), &sources()?, &mut warnings)?;
