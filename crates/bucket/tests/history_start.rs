@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use support::*;
 
-const NO_CONTENT: ScrubBudget = ScrubBudget { objects: 0, bytes: 0, time: Duration::from_secs(60) };
+const NO_CONTENT: ScrubBudget = ScrubBudget { objects: 0, bytes: 0, time: Duration::from_secs(60), is_rationed: false };
 const LOG_START: HistoryStart = HistoryStart { revision: Revision(1), time: None };
 
 /// Appends three chunks and writes a snapshot.

@@ -4,6 +4,7 @@
 //! check resumes where the previous one stopped. Older snapshots and the log that the newest one covers are not scrubbed;
 //! their listings only determine how far back a restore can go.
 
+use super::allowance::Allowance;
 use super::history::{History, HistoryStart, manifest_index};
 use crate::control::manifest::SnapshotManifest;
 use crate::format::LogPoint;
@@ -19,7 +20,7 @@ use netsy_objects::retry::list_all;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Passes that may each fail differently before a check is inconclusive.
 const PASSES_MAX: usize = 8;
@@ -33,14 +34,23 @@ pub struct ScrubBudget {
     pub bytes: u64,
     /// Time to read for.
     pub time: Duration,
+    /// Whether [`READ_BACK_BYTES_PER_MONTH`](super::READ_BACK_BYTES_PER_MONTH) applies as well.
+    pub is_rationed: bool,
 }
 
 impl ScrubBudget {
-    fn spend(&mut self, bytes: u64) -> bool {
-        let available = self.objects > 0 && self.bytes > 0;
-        self.objects = self.objects.saturating_sub(1);
+    /// Returns whether an object of this size may be read, and pays for it in advance: a read that times out is billed too.
+    fn spend(&mut self, bytes: u64, allowance: &mut Allowance) -> bool {
+        let is_exhausted = self.objects == 0 || self.bytes == 0;
+        let exceeds_allowance = self.is_rationed && !allowance.covers(bytes);
+        if is_exhausted || exceeds_allowance {
+            return false;
+        }
+
+        self.objects -= 1;
         self.bytes = self.bytes.saturating_sub(bytes);
-        available
+        allowance.spend(bytes);
+        true
     }
 }
 
@@ -67,6 +77,10 @@ pub struct Verifier {
     /// The end of the log object scrubbed last.
     log_cursor: Option<LogPoint>,
     history: History,
+    log_allowance: Allowance,
+    part_allowance: Allowance,
+    /// A pass has found a fault, and none has succeeded since. The object must be read again, whatever the allowance.
+    suspects_damage: bool,
 }
 
 impl Verifier {
@@ -77,9 +91,18 @@ impl Verifier {
 
     /// Checks that the bucket holds everything up to `tail`, a point that was uploaded before this call.
     pub async fn check(&mut self, log: &ObjectLog, tail: LogPoint, budget: ScrubBudget) -> Verdict {
+        self.log_allowance.accrue(Instant::now());
+        self.part_allowance.accrue(Instant::now());
+
         let mut seen = HashSet::new();
         loop {
-            match self.pass(log, tail, budget).await {
+            let is_rationed = budget.is_rationed && !self.suspects_damage;
+            let passed = self.pass(log, tail, ScrubBudget { is_rationed, ..budget }).await;
+            if !matches!(passed, Err(ReadError::Store(_))) {
+                self.suspects_damage = passed.is_err();
+            }
+
+            match passed {
                 Ok(fully_read) => return Verdict::Intact { fully_read },
                 Err(error @ ReadError::Store(_)) => return Verdict::Inconclusive(error),
                 // Garbage collection can delete an object between two requests, but the next pass then lists its
@@ -131,7 +154,11 @@ impl Verifier {
         let resume = self.log_cursor.filter(|cursor| cursor.seq > start.seq);
         for mut point in resume.into_iter().chain([start]) {
             let plan = listing.plan(point.seq, &HashSet::new())?;
-            let sources: Vec<_> = plan.iter().copied().take_while(|source| budget.spend(source.bytes())).collect();
+            let sources: Vec<_> = plan
+                .iter()
+                .copied()
+                .take_while(|source| budget.spend(source.bytes(), &mut self.log_allowance))
+                .collect();
             let reaches_end = sources.len() == plan.len();
 
             let mut pieces = log.read(sources);
@@ -159,7 +186,10 @@ impl Verifier {
     ) -> Result<bool, ReadError> {
         let all = &manifest.parts;
         let first = all.partition_point(|part| Some(part.last_position) <= self.part_cursor);
-        let numbers: Vec<_> = (first..all.len()).chain(0..first).take_while(|&n| budget.spend(all[n].bytes)).collect();
+        let numbers: Vec<_> = (first..all.len())
+            .chain(0..first)
+            .take_while(|&n| budget.spend(all[n].bytes, &mut self.part_allowance))
+            .collect();
         let fully_read = numbers.len() == all.len();
         let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Sha256, LOAD_BYTES_MAX);
         while let Some(part) = parts.next().await {

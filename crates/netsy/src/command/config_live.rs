@@ -1,4 +1,4 @@
-//! `netsy config check --live`: tests the bucket and the wrapping keys, and estimates the cost of the requests.
+//! `netsy config check --live`: tests the bucket and the wrapping keys, and estimates the cost of the requests and their traffic.
 
 use super::keys::StoredKey;
 use super::terminal::say;
@@ -6,6 +6,7 @@ use crate::config::ClusterConfig;
 use anyhow::{Context, ensure};
 use netsy_api::printable;
 use netsy_bucket::snapshot::PART_BYTES_TARGET;
+use netsy_bucket::verify::READ_BACK_BYTES_PER_MONTH;
 use netsy_node::{Depth, NextStart, Obstacle};
 use netsy_objects::probe::live::{self, Step};
 use netsy_objects::{BucketConfig, Provider, layout};
@@ -21,6 +22,10 @@ const KMS_DOLLARS: f64 = 3.0 / 1e6;
 const IDLE_GETS: f64 = 4.8e6;
 /// A chunk's PUT, and its share of a merge of 65 chunks: 68 GET, 1 PUT and 7 LIST.
 const CHUNK_DOLLARS: f64 = PUT_DOLLARS + (68.0 * GET_DOLLARS + 8.0 * PUT_DOLLARS) / 65.0;
+/// The price of a GB that leaves the store's cloud.
+const DOWNLOAD_DOLLARS_PER_GB: f64 = 0.09;
+/// The manifest of three nodes with a response's headers. Nearly every GET of an idle cluster reads it.
+const IDLE_GET_BYTES: f64 = 2_000.0;
 
 /// How long the first request may retry. A node would wait for a store that is down, but an operator should not.
 const CONTACT_RETRY_MAX: Duration = Duration::from_secs(2);
@@ -171,7 +176,24 @@ fn cost(config: &ClusterConfig, write: Duration, calls_kms: bool) -> String {
         "  ${:<7.0} continuous writes that commit through the bucket (quorum 0, or fewer nodes than copies_min)\n",
         dollars(write, calls_kms)
     ));
-    text
+    text + &traffic()
+}
+
+/// The monthly downloads of three idle nodes.
+fn idle_gigabytes() -> f64 {
+    (IDLE_GETS * IDLE_GET_BYTES + READ_BACK_BYTES_PER_MONTH as f64) / 1e9
+}
+
+fn traffic() -> String {
+    let gigabytes = idle_gigabytes();
+    format!(
+        "\nTraffic is free within the store's region. From elsewhere, at ${DOWNLOAD_DOLLARS_PER_GB} for each GB downloaded:\n\
+         \x20 ${:<7.2} three idle nodes: about {gigabytes:.0} GB a month, of which up to {} GB read the bucket back\n\
+         \x20 ${:<7.2} each GB of writes, which merges and snapshots download about three times\n",
+        gigabytes * DOWNLOAD_DOLLARS_PER_GB,
+        READ_BACK_BYTES_PER_MONTH / 1_000_000_000,
+        3.0 * DOWNLOAD_DOLLARS_PER_GB,
+    )
 }
 
 #[cfg(test)]
@@ -195,7 +217,10 @@ mod tests {
         assert!((17.0..=18.0).contains(&idle_dollars(true)));
         let page = include_str!("../../../../docs/reference/cost.md");
         let idle = format!("| {IDLE_DOLLARS:.2} |");
-        for figure in [idle.as_str(), "68 GET, 1 PUT, 7 LIST", "about $520"] {
+        let downloads = format!("about {:.0} GB", idle_gigabytes());
+        let read_back = format!("at most {} GB", READ_BACK_BYTES_PER_MONTH / 1_000_000_000);
+        assert!(traffic().contains(&downloads));
+        for figure in [idle.as_str(), &downloads, &read_back, "68 GET, 1 PUT, 7 LIST", "about $520"] {
             assert!(page.contains(figure), "{figure}");
         }
     }

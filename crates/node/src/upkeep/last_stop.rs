@@ -36,7 +36,7 @@ impl BucketChecker {
         self.checks.results.lock().is_last_stop = true;
 
         let time = self.config.drain_timeout / SCRUB_TIME_DIVISOR;
-        let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time };
+        let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time, is_rationed: false };
         let fully_read = loop {
             // The engine reads the manifest itself before it lets the node leave.
             match self.check_and_repair(budget, false).await {

@@ -46,7 +46,8 @@ async fn encrypted(directory: &Path) -> (Node, [PathBuf; 2]) {
 /// Runs every check now.
 async fn check(node: &Node) -> RestoreState {
     let checker = &node.0.bucket_checker;
-    let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time: Duration::from_secs(60) };
+    let budget =
+        ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time: Duration::from_secs(60), is_rationed: false };
     checker.check_keys(&mut UnwrapCheck::default(), Tried::Each).await;
     checker.check_and_repair(budget, true).await;
     checker.verdict().state

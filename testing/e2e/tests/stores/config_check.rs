@@ -39,6 +39,7 @@ async fn the_live_check_gives_the_cost_or_what_is_missing() {
     let store = FakeStore::start(Dialect::S3).await.unwrap();
     let (passed, output) = check(&store, &[], &["--live"]);
     assert!(passed && output.contains(" ms  read a range") && output.contains("three idle nodes"), "{output}");
+    assert!(output.contains("for each GB downloaded"), "{output}");
     assert_eq!(store.keys(), Vec::<String>::new());
 
     store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "AccessDenied")));
