@@ -42,7 +42,7 @@ pub mod temporary;
 mod timeline;
 mod verify;
 
-pub use copy::{BackedUp, Copied, Followed, Verification, backup, follow};
+pub use copy::{BackedUp, Copied, Followed, Verification, backup, follow, make_room};
 pub use departure::Departure;
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};

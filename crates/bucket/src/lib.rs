@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `format` | The bytes of a chunk, a segment and a snapshot's part, and their cipher |
 //! | `read` | Reading one object, and why that fails |
+//! | `expiry` | Where the history of a bucket or a backup may start |
 //! | `control` | The JSON objects: manifest, Elector's lock, registrations |
 //! | `encryption` | The keyring and the key services |
 //! | `log` | The object log |
@@ -20,6 +21,7 @@
 
 pub mod control;
 pub mod encryption;
+pub mod expiry;
 pub mod format;
 pub mod inspect;
 pub mod log;

@@ -215,7 +215,7 @@ impl World {
                     known = self.snapshot(state, known.as_ref(), mix(seed ^ round << 20) % 3).await.or(known);
                 }
                 2 => {
-                    let keep = GcPolicy { retention_ms: 0, now: UnixMillis(1) };
+                    let keep = GcPolicy { retention_ms: 0, now: UnixMillis(1), uptime: uptime(0) };
                     // A restarted node first checks the newest snapshot.
                     if mix(seed ^ round << 9).is_multiple_of(3) {
                         let newest = netsy_bucket::snapshot::list_snapshots(&*self.bucket).await.unwrap();

@@ -26,7 +26,7 @@ use support::*;
 
 const SMALL_PARTS: SnapshotOptions = SnapshotOptions { part_bytes_target: 600, parallel: 3 };
 /// Retains only the newest two snapshots.
-const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
+const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000), uptime: uptime(0) };
 
 fn merge_policy() -> MergePolicy {
     MergePolicy { run_chunks_min: 2, run_chunks_max: 4, ..MergePolicy::default() }

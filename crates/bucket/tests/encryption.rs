@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use support::{CLUSTER, Collect, MemBucket, Writer, dynamic, stream_of, unkeyed};
+use support::{CLUSTER, Collect, MemBucket, Writer, dynamic, stream_of, unkeyed, uptime};
 
 /// The wrapping key of the fixture.
 const FIXTURE_KEY: u8 = 7;
@@ -447,7 +447,7 @@ async fn garbage_collection_and_merges_continue_after_a_wrapping_key_is_lost() {
         newest = Some(write_snapshot(writer.log.bucket(), writer.spec(0), rows, None, options).await.unwrap());
     }
     merge_all(&writer.log, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }).await.unwrap();
-    let policy = GcPolicy { retention_ms: 0, now: UnixMillis(1) };
+    let policy = GcPolicy { retention_ms: 0, now: UnixMillis(1), uptime: uptime(0) };
     let report = GarbageCollector::new(writer.log.clone()).run(newest.as_ref(), &policy).await.unwrap();
     assert_eq!((report.snapshots, report.bad.len()), (1, 0));
     assert!(!usage::by_key(&*writer.bucket, &|_| {}).await.unwrap().contains_key(&lost));

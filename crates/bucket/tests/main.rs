@@ -3,6 +3,7 @@
 
 mod backup_fixtures;
 mod bootstrap;
+mod clock_jumps;
 mod concurrent_gc;
 mod damaged_on_the_way;
 mod deleted_meanwhile;
@@ -17,6 +18,7 @@ mod format_roundtrip;
 mod fuzz;
 mod history_start;
 mod log_and_restore;
+mod read_back;
 mod record_fixture;
 mod snapshots_and_gc;
 mod support;

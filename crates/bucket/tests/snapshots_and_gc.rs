@@ -30,7 +30,7 @@ const MERGE: MergePolicy = MergePolicy {
 };
 
 /// Retains only the newest two snapshots.
-const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
+const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000), uptime: uptime(0) };
 
 async fn snapshot_of(w: &Writer, rows: Vec<Row>, known: Option<&CheckedSnapshot>, at: i64) -> CheckedSnapshot {
     write_snapshot(&unkeyed(&w.bucket), w.spec(at), stream_of(rows), known, SMALL_PARTS).await.unwrap()
@@ -306,14 +306,17 @@ async fn a_seal_alone_at_the_end_stays_as_well() {
 #[tokio::test]
 async fn history_within_the_retention_stays() {
     let mut w = history().await;
-    let policy = GcPolicy { retention_ms: 1_000, now: UnixMillis(10_000) };
+    let policy = GcPolicy { retention_ms: 1_000, now: UnixMillis(10_000), uptime: uptime(0) };
     let first = snapshot_of(&w, w.rows(), None, 9_500).await;
     w.append(2).await;
     let second = snapshot_of(&w, w.rows(), Some(&first), 9_900).await;
     let mut cleaner = GarbageCollector::new(w.log.clone());
     cleaner.run(Some(&second), &policy).await.unwrap();
     assert_eq!(w.bucket.keys_below(layout::LOG).len(), 24, "no snapshot is old enough");
-    let later = GcPolicy { now: UnixMillis(10_600), ..policy };
+    let jumped = GcPolicy { now: UnixMillis(10_600), ..policy };
+    cleaner.run(Some(&second), &jumped).await.unwrap();
+    assert_eq!(w.bucket.keys_below(layout::LOG).len(), 24, "only the wall clock has advanced");
+    let later = GcPolicy { uptime: uptime(1_000), ..jumped };
     cleaner.run(Some(&second), &later).await.unwrap();
     assert_eq!(w.bucket.keys_below(layout::LOG).len(), 3, "seals and the newest");
     assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2, "the first is the anchor");
@@ -517,7 +520,7 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
 }
 
 /// Nothing is old enough to go.
-const LONG_RETENTION: GcPolicy = GcPolicy { retention_ms: 1_000_000, now: UnixMillis(1_000) };
+const LONG_RETENTION: GcPolicy = GcPolicy { retention_ms: 1_000_000, now: UnixMillis(1_000), uptime: uptime(0) };
 
 /// Appends `chunks` chunks, then writes a snapshot.
 async fn grow(w: &mut Writer, chunks: usize, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {

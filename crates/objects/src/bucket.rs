@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use netsy_api::ids::UnixMillis;
 
 /// Identifies one write of one object.
 ///
@@ -65,12 +66,14 @@ pub struct Object {
     pub version: Version,
 }
 
-/// One entry of a listing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// One entry of a listing. Entries are ordered by key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub key: String,
     /// Size in bytes.
     pub size: u64,
+    /// When it was written, by the store's own clock. `None` for a directory, which has only this machine's clock.
+    pub stored_at: Option<UnixMillis>,
 }
 
 /// One entry of a listing, and a tag that changes whenever the object does. `None` if the store lists no such tag.

@@ -2,6 +2,7 @@
 
 use crate::simulation::{self, Clock, is_mutant};
 use rustix::time::ClockId;
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Read leases are unsafe without a clock that includes time spent suspended, so there is no fallback for other systems.
@@ -18,6 +19,17 @@ pub fn boot_time() -> Duration {
     }
     let time = rustix::time::clock_gettime(BOOT_CLOCK);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Equal in two processes only if they share a [`boot_time`]. Where the system does not identify its boot, each process has its
+/// own.
+pub fn boot_id() -> u64 {
+    static ID: LazyLock<u64> = LazyLock::new(|| {
+        let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let random_part = uuid.trim().rsplit('-').next().unwrap_or_default();
+        u64::from_str_radix(random_part, 16).unwrap_or_else(|_| crate::jitter().to_bits())
+    });
+    simulation::current().map_or_else(|| *ID, |simulator| simulator.boot_id())
 }
 
 /// R9 (iii): leases are measured on a clock that counts suspended time.

@@ -19,7 +19,7 @@ pub mod simulation;
 mod tasks;
 mod threads;
 
-pub use clock::{boot_time, unix_time};
+pub use clock::{boot_id, boot_time, unix_time};
 pub use clock::{process_cpu_time, thread_cpu_time};
 pub use tasks::{schedulable, spawn, spawn_blocking, spawn_on};
 pub use threads::{Signal, sleep_thread, spawn_thread};

@@ -1,11 +1,11 @@
 //! Keeps a backup within seconds of its source.
 //!
-//! A full run lists both buckets, so it happens only at the start and after a surprise. In between, a pass lists only the
+//! A full run lists both buckets, so it happens only at the start, after a surprise, and to read back a share. In between, a pass lists only the
 //! chunks after the backup's end. Upkeep runs beside the passes, because copying a snapshot can take minutes.
 
 use super::copier::Copier;
 use super::head::Head;
-use super::{BackedUp, Copied, Verification, catch_up, upkeep, vouch};
+use super::{BackedUp, Copied, Verification, catch_up, retention, upkeep, vouch};
 use crate::error::{Error, Result};
 use crate::point::Moment;
 use crate::retention::Retention;
@@ -24,6 +24,8 @@ use tokio::time::sleep;
 /// Also keeps the placeholder below Google Cloud Storage's limit of one write a second to an object.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// Each share is 64 MiB, which makes 8 GB a month.
+const READ_BACK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// The interval of upkeep while a data key of the backup cannot be unwrapped.
 const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Without new chunks, the placeholder is rewritten once it can vouch for this much more time.
@@ -64,7 +66,14 @@ pub async fn follow(
     progress: &Progress,
     report: &dyn Fn(Followed),
 ) -> Result<!> {
-    let follower = Follower { source, target, report, lacks_key: Cell::new(false), is_unused: Cell::new(false) };
+    let follower = Follower {
+        source,
+        target,
+        report,
+        lacks_key: Cell::new(false),
+        is_unused: Cell::new(false),
+        read_back_at: Cell::new(None),
+    };
     let mut last: Option<Mutex<Head>> = None;
     loop {
         let caught_up = follower.catch_up(last.as_mut().map(Mutex::get_mut), retention, progress).await;
@@ -101,6 +110,8 @@ struct Follower<'a> {
     lacks_key: Cell<bool>,
     /// No cluster used the source at the last pass.
     is_unused: Cell<bool>,
+    /// When a full run last began to read back a share of the backup.
+    read_back_at: Cell<Option<Instant>>,
 }
 
 impl Follower<'_> {
@@ -117,13 +128,27 @@ impl Follower<'_> {
         let as_of = Instant::now();
         let source = Timeline::open(self.source.clone(), progress).await?;
         source.require_known_end()?;
-        let mut head = Head::claim(&source, self.target.clone(), retention).await?;
-        let (done, _) = catch_up(&source, &mut head, retention, Verification::Sizes).await?;
+        let head = Mutex::new(Head::claim(&source, self.target.clone(), retention).await?);
+        if let Some(first) = retention::expire_before_copy(&head, &source, retention).await {
+            (self.report)(Followed::Expired(first));
+        }
+
+        let mut verification = Verification::Suspects;
+        if self.is_read_back_due() {
+            self.read_back_at.set(Some(as_of));
+            verification = Verification::Share;
+        }
+        let mut head = head.into_inner();
+        let (done, _) = catch_up(&source, &mut head, retention, verification).await?;
         self.is_unused.set(done.source_unused_since.is_some());
         (self.report)(Followed::CaughtUp(done));
         source.require_not_moved()?;
         self.report_synced(&head, as_of);
         Ok(head)
+    }
+
+    fn is_read_back_due(&self) -> bool {
+        self.read_back_at.get().is_none_or(|at| at.elapsed() >= READ_BACK_INTERVAL)
     }
 
     fn report_synced(&self, head: &Head, as_of: Instant) {
@@ -193,7 +218,7 @@ impl Follower<'_> {
         Ok(true)
     }
 
-    /// Returns when the backup has lost objects, which a full run copies again.
+    /// Returns when the backup has lost objects, which a full run copies again, or when one is due to read back a share.
     async fn upkeep_repeatedly(&self, head: &Mutex<Head>) {
         loop {
             match self.upkeep(head).await {
@@ -205,6 +230,9 @@ impl Follower<'_> {
                 Err(error) => (self.report)(Followed::Failed(error)),
             }
             sleep(if self.lacks_key.get() { KEY_RECHECK_INTERVAL } else { UPKEEP_INTERVAL }).await;
+            if self.is_read_back_due() {
+                return;
+            }
         }
     }
 
@@ -222,10 +250,12 @@ impl Follower<'_> {
             return Ok(false);
         }
 
-        upkeep::merge_chunks(&mut copier, &backup).await?;
+        // A full target fails the merge, and needs the expiry all the more.
+        let merged = upkeep::merge_chunks(&mut copier, &backup).await;
         if let Some(first) = upkeep::run(&mut copier, head).await? {
             (self.report)(Followed::Expired(first));
         }
+        merged?;
         if copier.repaired {
             (self.report)(Followed::Failed(Error::unusable(self.target.describe(), Copied::REPAIRED_WARNING)));
         }

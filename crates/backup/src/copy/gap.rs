@@ -16,7 +16,8 @@ impl Copied {
             "The source has them only in plaintext, from before its cluster began to encrypt, so no backup can copy them"
         } else {
             "If the cluster has moved, run this backup once on its old bucket, which may have them. Otherwise the source has \
-             lost or deleted them: back up more often than snapshot.retention"
+             lost or deleted them. If the cluster has logged history_shortened, limits.history_bytes_max deleted them: raise it, \
+             or use --follow. If not, back up more often than snapshot.retention"
         };
         Some(format!("the backup has the latest state, but lacks {gap}. Only this run reports that. {remedy}"))
     }

@@ -6,7 +6,9 @@ use crate::restore::{check_empty, random};
 use crate::retention::Retention;
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce};
-use netsy_bucket::control::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
+use netsy_bucket::control::placeholder::{
+    BackupDetails, BackupState, BackupUpkeep, ClusterObject, Contents, Placeholder,
+};
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyedBucket, lacks_key};
 use netsy_bucket::log::ObjectLog;
@@ -26,6 +28,7 @@ pub(super) struct Head {
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
     pub(super) state: Option<BackupState>,
+    pub(super) upkeep: BackupUpkeep,
     version: Option<Version>,
 }
 
@@ -59,6 +62,7 @@ impl Head {
                 location,
                 retention,
                 state: None,
+                upkeep: BackupUpkeep::default(),
                 version: None,
             };
             head.save(None).await?;
@@ -83,6 +87,7 @@ impl Head {
             location,
             retention,
             state,
+            upkeep: found.upkeep,
             version: Some(version),
         };
         if has_other_origin {
@@ -157,7 +162,8 @@ impl Head {
             replication: self.replication,
             location: self.location.clone(),
         };
-        let placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
+        let mut placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
+        placeholder.upkeep = self.upkeep.clone();
         let written = ClusterObject::Placeholder(placeholder).swap(&**self.target(), self.version.as_ref()).await?;
         if written.is_none() {
             return Err(Error::unusable(self.target().describe(), "another command wrote to it meanwhile: try again"));

@@ -1,7 +1,7 @@
 //! Incremental backups.
 //!
-//! A backup holds the source's objects unchanged. Each run adds the log since the last one, reads it back, and then moves
-//! the end in the backup's placeholder. Upkeep then bounds what the backup holds.
+//! A backup holds the source's objects unchanged. Each run expires old points, reads back a share of the rest, and adds the
+//! log since the last run. It reads that back too, and then moves the end in the backup's placeholder.
 
 mod copier;
 mod follow;
@@ -22,7 +22,7 @@ use crate::timeline::{Base, Catalog, ReadPlan, Timeline, start_of};
 use copier::Copier;
 use head::{Head, hex};
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
-use netsy_bucket::control::placeholder::BackupState;
+use netsy_bucket::control::placeholder::{BackupState, ClusterObject};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::LogPoint;
 use tokio::sync::Mutex;
@@ -83,22 +83,32 @@ pub async fn backup(
     retention: Option<Retention>,
     verification: Verification,
 ) -> Result<BackedUp> {
-    let mut head = Head::claim(source, target, retention).await?;
-    let (mut done, mut copier) = catch_up(source, &mut head, retention, verification).await?;
+    let mut head = Mutex::new(Head::claim(source, target, retention).await?);
+    let expired_first = retention::expire_before_copy(&head, source, retention).await;
+    let (mut done, mut copier) = catch_up(source, head.get_mut(), retention, verification).await?;
     // A bucket that its cluster has left may be older than the backup.
     if source.moved_to().is_none() {
-        let name = head.target().describe();
-        let upkeep = upkeep::run(&mut copier, &Mutex::new(head)).await;
+        let name = head.get_mut().target().describe();
+        let upkeep = upkeep::run(&mut copier, &head).await;
         done.expired_before = match (upkeep, done.copied.describe_gap()) {
             // No later run would report the gap.
             (Err(error), Some(gap)) => return Err(Error::unusable(name, format_args!("{gap}. Also: {error}"))),
-            (upkeep, _) => upkeep?,
+            (upkeep, _) => upkeep?.or(expired_first),
         };
     }
     done.copied.objects = copier.objects;
     done.copied.bytes = copier.bytes;
     done.copied.repaired |= copier.repaired;
     Ok(done)
+}
+
+/// Only expires the points of the backup in `target`, for a store that is too full to pass its probe. Returns the backup's new
+/// first point, if older ones were deleted.
+pub async fn make_room(source: &Timeline, target: KeyedBucket, retention: Option<Retention>) -> Option<Moment> {
+    // An empty prefix must not be claimed.
+    ClusterObject::read(&*target).await.ok()??;
+    let head = Head::claim(source, target, retention).await.ok()?;
+    retention::expire_before_copy(&Mutex::new(head), source, retention).await
 }
 
 /// Brings the backup to the end of the source's log.
@@ -136,7 +146,7 @@ async fn catch_up<'a>(
         }
     };
 
-    let Run { copier, mut done, .. } = run;
+    let Run { copier, head, mut done } = run;
     done.copied = Copied { objects: copier.objects, bytes: copier.bytes, revision: state.end.revision, ..done.copied };
     done.complete_until = Some(state.taken_at).filter(|time| time.0 > 0);
     done.source_unused_since = source.unused_since(done.end);
@@ -153,7 +163,7 @@ fn vouch(state: &mut BackupState, source: &Timeline, end: Moment) {
 
 struct Run<'a, 'b> {
     copier: Copier<'a>,
-    head: &'b Head,
+    head: &'b mut Head,
     done: BackedUp,
 }
 

@@ -11,17 +11,49 @@ use netsy_bucket::log::Source;
 use netsy_bucket::read::ReadError;
 use netsy_bucket::verify::keyless::check_object;
 use netsy_objects::Bucket;
-use std::collections::BTreeMap;
+use netsy_objects::layout::{self, SnapshotKey};
+use std::collections::{BTreeMap, BTreeSet};
 
 const READS_PARALLEL: usize = 8;
+
+/// One share of a backup. The last object may exceed the bytes.
+const SHARE_BYTES: u64 = 64 << 20;
+const SHARE_OBJECTS: usize = 2048;
+/// Irreparable objects that the placeholder remembers.
+const DAMAGED_KEYS_MAX: usize = 64;
 
 /// Which of the backup's earlier objects a run reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verification {
-    /// Those that are empty, or whose size differs from the source's or from that in their snapshot's manifest.
-    Sizes,
+    /// Those that were damaged before, are empty, or differ in size from the source's or from their snapshot's manifest.
+    Suspects,
+    /// Also the next share of the others, which is all of a small backup.
+    Share,
     /// All of them.
     Contents,
+}
+
+/// The keys to read after `last_read`. They descend and wrap around, so that a growing log cannot keep the reader from the rest.
+fn next_share<'a>(sizes: &'a BTreeMap<String, u64>, last_read: Option<&str>) -> Vec<&'a String> {
+    let is_ahead = |key: &str| last_read.is_none_or(|last| key < last);
+    let (ahead, behind): (Vec<_>, Vec<_>) = sizes.iter().rev().partition(|(key, _)| is_ahead(key));
+
+    let mut share = vec![];
+    let mut bytes = 0;
+    for (key, size) in ahead.into_iter().chain(behind).take(SHARE_OBJECTS) {
+        share.push(key);
+        bytes += size;
+        if bytes >= SHARE_BYTES {
+            break;
+        }
+    }
+    share
+}
+
+/// The snapshots' manifests that a listing of `backup` could not read.
+fn damaged_manifests(backup: &Timeline) -> Vec<String> {
+    let is_manifest = |key: &&str| matches!(layout::parse_snapshot(key), Some(SnapshotKey::Manifest(_)));
+    backup.damage().iter().filter_map(ReadError::key).filter(is_manifest).map(str::to_owned).collect()
 }
 
 fn part_sizes(catalog: &Catalog) -> impl Iterator<Item = (String, u64)> {
@@ -126,37 +158,107 @@ async fn copy_lost_log(
 impl Run<'_, '_> {
     /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
     pub(super) async fn repair(&mut self, backup: &Timeline, verification: Verification) -> Result<()> {
-        let (Some(state), source) = (&self.head.state, self.copier.source) else { return Ok(()) };
+        let Some(state) = self.head.state.clone() else { return Ok(()) };
+        let source = self.copier.source;
 
         let theirs = source.catalog().await?;
         let own = backup.catalog().await?;
         let originals = originals(&theirs);
         let log = own.objects().into_iter().map(|object| (object.key(), object.bytes()));
-        let mut suspects: BTreeMap<_, _> = log.chain(part_sizes(&own)).collect();
-        suspects.retain(|key, expected| {
-            let expected = originals.get(key).unwrap_or(expected);
-            let is_suspect = |size: u64| verification == Verification::Contents || size == 0 || size != *expected;
-            self.copier.size_of(key).is_some_and(is_suspect)
-        });
-        if suspects.is_empty() {
-            return Ok(());
-        }
+        let mut sizes: BTreeMap<_, _> = log.chain(part_sizes(&own)).collect();
+        sizes.retain(|key, _| self.copier.size_of(key).is_some());
 
-        self.check_history(&theirs, state).await?;
+        let share = match verification {
+            Verification::Suspects => vec![],
+            Verification::Share => next_share(&sizes, self.head.upkeep.read_back_to.as_deref()),
+            Verification::Contents => sizes.keys().collect(),
+        };
+        let mut keys = self.suspects(&sizes, &originals);
+        keys.extend(share.iter().copied().cloned());
+
         source.progress.begin("checking the backup");
         let check = |key: String| async move { (damage(&**backup.log.bucket(), &key).await, key) };
-        let mut checked = stream::iter(suspects.into_keys()).map(check).buffered(READS_PARALLEL);
+        let mut checked = stream::iter(keys).map(check).buffered(READS_PARALLEL);
+        let mut damaged = vec![];
         while let Some((found, key)) = checked.next().await {
             // If the backup's copy is intact, it is the source's that differs.
-            let Some(error) = found? else { continue };
+            damaged.extend(found?.map(|error| (key, error)));
+        }
+
+        // Only the same history has the same objects under the same keys.
+        let manifests = damaged_manifests(backup);
+        if !damaged.is_empty() || !manifests.is_empty() {
+            self.check_history(&theirs, &state).await?;
+        }
+        for key in manifests {
+            self.replace_manifest(backup, &theirs, key).await?;
+        }
+        for (key, error) in damaged {
             if originals.contains_key(&key) && damage(&**source.log.bucket(), &key).await?.is_none() {
                 self.copier.replace(key).await?;
                 self.done.replaced_objects += 1;
             } else {
                 backup.record_damage(error);
-                self.done.damaged_objects += 1;
             }
         }
+
+        if let Some(last) = share.last() {
+            self.head.upkeep.read_back_to = Some((*last).clone());
+        }
+        self.remember_damage(backup).await
+    }
+
+    fn suspects(&self, sizes: &BTreeMap<String, u64>, originals: &BTreeMap<String, u64>) -> BTreeSet<String> {
+        let is_suspect = |(key, expected): &(&String, &u64)| {
+            let expected = *originals.get(*key).unwrap_or(expected);
+            let has_wrong_size = expected == 0 || self.copier.size_of(key) != Some(expected);
+            has_wrong_size || self.head.upkeep.damaged.contains(*key)
+        };
+        sizes.iter().filter(is_suspect).map(|(key, _)| key.clone()).collect()
+    }
+
+    async fn replace_manifest(&mut self, backup: &Timeline, theirs: &Catalog, key: String) -> Result<()> {
+        let mut offered = theirs.bases.iter().flatten();
+        if offered.any(|snapshot| layout::snapshot_manifest(snapshot.last_index) == key) {
+            self.copier.replace(key.clone()).await?;
+            backup.forget_damage(&key);
+            self.done.replaced_objects += 1;
+        }
         Ok(())
+    }
+
+    /// Later runs read other shares, and must not succeed for that reason alone.
+    async fn remember_damage(&mut self, backup: &Timeline) -> Result<()> {
+        let damage = backup.damage();
+        let keys: BTreeSet<_> = damage.iter().filter_map(ReadError::key).collect();
+        self.done.damaged_objects = keys.len();
+
+        let remembered: Vec<_> = keys.into_iter().rev().take(DAMAGED_KEYS_MAX).map(str::to_owned).collect();
+        if remembered == self.head.upkeep.damaged {
+            return Ok(());
+        }
+        self.head.upkeep.damaged = remembered;
+        self.head.save(self.head.state.clone()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounded_shares_reach_every_object_although_the_log_outgrows_them() {
+        let chunk = |seq| (layout::chunk(ChunkSeq(seq)), SHARE_BYTES / 4);
+        let mut sizes: BTreeMap<_, _> = (1..=20).map(chunk).collect();
+        let mut unread: BTreeSet<_> = sizes.keys().cloned().collect();
+        let mut last_read = None;
+        for run in 1..=5 {
+            let share = next_share(&sizes, last_read.as_deref());
+            assert_eq!(share.len(), 4);
+            unread.retain(|key| !share.contains(&key));
+            last_read = share.last().copied().cloned();
+            sizes.extend((run * 100..run * 100 + 10).map(chunk));
+        }
+        assert!(unread.is_empty(), "{unread:?}");
     }
 }

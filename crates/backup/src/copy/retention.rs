@@ -1,7 +1,8 @@
 //! Deletes a backup's old points.
 //!
-//! The newest snapshot from before the retention becomes the backup's beginning. It is read back first, and the
-//! placeholder changes before anything is deleted, so an interrupted run leaves only objects that the next one removes.
+//! The snapshot that [`history_start`] chooses becomes the backup's beginning. It is read back first, and the placeholder
+//! changes before anything is deleted, so an interrupted run leaves only objects that the next one removes. Only a target
+//! that takes no write gets the deletes first.
 
 use super::head::{Head, first_seal};
 use crate::error::{Error, Result};
@@ -12,37 +13,113 @@ use futures::TryStreamExt;
 use netsy_api::ids::{ChunkSeq, UnixMillis};
 use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::control::placeholder::BackupState;
+use netsy_bucket::expiry::{DatedSnapshot, StoreAges, Uptime, Witnesses, history_start};
 use netsy_bucket::log::Source;
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::load_snapshot;
+use netsy_objects::bucket::Listed;
 use netsy_objects::layout::{self, SnapshotKey};
-use netsy_objects::retry::{delete_all, list_all};
+use netsy_objects::retry::{delete_all, list_all, retried};
 use std::collections::HashSet;
 use tokio::sync::Mutex;
 
-/// Objects of the log that are read to confirm a snapshot's time.
-const TIMES_SAMPLED: usize = 8;
+/// Expires points before anything is copied, so that a full target makes room. Returns the backup's new first point.
+///
+/// A failure must not keep the copy from running. The expiry after the copy meets it again, and reports it.
+pub(super) async fn expire_before_copy(
+    head: &Mutex<Head>,
+    source: &Timeline,
+    retention: Option<Retention>,
+) -> Option<Moment> {
+    let retention = {
+        let head = head.lock().await;
+        head.state.as_ref()?;
+        retention.unwrap_or(head.retention)
+    };
+    if retention == Retention::Forever || source.moved_to().is_some() {
+        return None;
+    }
 
-/// Returns the backup's new first point, if older ones were deleted.
-pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Retention) -> Result<Option<Moment>> {
-    let (Some(state), Some(millis)) = (&backup.backup, retention.millis()) else { return Ok(None) };
-    // A backup that no longer advances keeps its points.
-    let horizon = UnixMillis(state.taken_at.min(now()).0.saturating_sub_unsigned(millis));
+    let source_end = async { source.end_of(&source.catalog().await.ok()?).await.ok() };
+    let source_end = source_end.await.map(|(_, end)| end).unwrap_or_default();
+    expire(head, source, source_end, retention).await.ok()?
+}
+
+/// Returns the backup's new first point, if older ones were deleted. `source_end` is the source's last entry, or the default
+/// if the backup has just copied that.
+pub(super) async fn expire(
+    head: &Mutex<Head>,
+    source: &Timeline,
+    source_end: Moment,
+    retention: Retention,
+) -> Result<Option<Moment>> {
+    let backup = head.lock().await.timeline(&source.progress);
+    let Some(state) = &backup.backup else { return Ok(None) };
     let catalog = backup.catalog().await?;
-    let candidates: Vec<_> = catalog.bases.iter().flatten().filter(|base| leads_on(base, &catalog, state)).collect();
-    let times: Vec<_> = candidates.iter().map(|snapshot| snapshot.created_at).collect();
-    let Some(first) = newest_before(&times, horizon, now()).map(|at| candidates[at]) else { return Ok(None) };
+    let has_new_snapshot = measure_ages(head, &catalog).await;
+    if has_new_snapshot {
+        let mut head = head.lock().await;
+        let state = head.state.clone();
+        // A full target must still expire points. The next save stores the ages.
+        head.save(state).await.or_else(unless_store_failed)?;
+    }
+    let Some(retention_ms) = retention.millis() else { return Ok(None) };
 
-    let seal = first_seal(backup).await?.map(|(seq, _)| layout::chunk(seq));
+    let objects = list_with_placeholder(&backup).await?;
+    let bases = || catalog.bases.iter().flatten();
+    let candidates: Vec<_> = bases().filter(|base| leads_on(base, &catalog, state)).map(|base| dated(base)).collect();
+    // A backup whose source no longer advances keeps its points.
+    let source_time = state.taken_at.max(source.vouches_until(source_end).unwrap_or(UnixMillis(0)));
+    let measured = head.lock().await.upkeep.ages.clone();
+    let witnesses = Witnesses { now: source_time.min(now()), store: &StoreAges::of(&objects), measured: &measured };
+    let start = history_start(&candidates, retention_ms, witnesses);
+    let Some(first) = bases().find(|base| Some(base.last_index) == start) else { return Ok(None) };
+
+    let seal = first_seal(&backup).await?.map(|(seq, _)| layout::chunk(seq));
     let is_covered = |object: &Source| last_chunk(object) <= first.seq && Some(object.key()) != seal;
-    let covered: Vec<_> = catalog.objects().into_iter().filter(is_covered).collect();
-    let log: Vec<_> = covered.iter().map(Source::key).collect();
-    let (manifests, parts) = unused_snapshot_objects(backup, &catalog, first).await?;
-    let has_nothing_to_delete = log.is_empty() && manifests.is_empty() && parts.is_empty();
-    if has_nothing_to_delete || has_recent(backup, &covered, horizon).await? {
+    let log = catalog.objects().into_iter().filter(is_covered).map(|object| object.key()).collect();
+    let (manifests, parts) = unused_snapshot_objects(objects, &catalog, first);
+    let unused = [manifests, parts, log];
+    let is_recorded = beginning_at(state.clone(), first.seq) == *state;
+    if is_recorded && unused.iter().all(Vec::is_empty) {
         return Ok(None);
     }
 
+    delete_before(head, &backup, first, &unused).await?;
+    Ok(Some(Moment::of_snapshot(first)))
+}
+
+fn dated(snapshot: &SnapshotManifest) -> DatedSnapshot {
+    DatedSnapshot { index: snapshot.last_index, created_at: snapshot.created_at }
+}
+
+/// Returns whether the backup has a snapshot that was not measured before.
+async fn measure_ages(head: &Mutex<Head>, catalog: &Catalog) -> bool {
+    let snapshots: Vec<_> = catalog.bases.iter().flatten().map(|base| dated(base)).collect();
+    let mut head = head.lock().await;
+    head.upkeep.ages.advance(Uptime::now());
+    head.upkeep.ages.track(&snapshots)
+}
+
+/// The snapshots' objects, and the placeholder, which sorts first and dates the last run by the store's clock.
+async fn list_with_placeholder(backup: &Timeline) -> Result<Vec<Listed>> {
+    let bucket = &**backup.log.bucket();
+    let mut objects = retried(bucket, || bucket.list("", None, 1)).await?;
+    objects.extend(list_all(bucket, layout::SNAPSHOTS, None).await?);
+    Ok(objects)
+}
+
+fn unless_store_failed(error: Error) -> Result<()> {
+    if matches!(error, Error::Read(ReadError::Store(_))) { Ok(()) } else { Err(error) }
+}
+
+/// Makes `first` the backup's beginning, and deletes each group of `unused` keys in turn.
+async fn delete_before(
+    head: &Mutex<Head>,
+    backup: &Timeline,
+    first: &SnapshotManifest,
+    unused: &[Vec<String>],
+) -> Result<()> {
     backup.progress.begin("deleting old points");
     let bucket = backup.log.bucket();
     match load_snapshot(bucket.clone(), first).try_for_each(async |_| Ok(())).await {
@@ -52,33 +129,20 @@ pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Ret
         }
         read => read?,
     }
-    {
+
+    let record = async || {
         let mut head = head.lock().await;
         let state = head.state.clone().map(|state| beginning_at(state, first.seq));
-        head.save(state).await?;
-    }
-    for keys in [manifests, parts, log] {
-        delete_all(&**bucket, &keys).await?;
-    }
-    Ok(Some(Moment::of_snapshot(first)))
-}
+        head.save(state).await
+    };
+    let recorded = record().await;
+    let is_recorded = recorded.is_ok();
+    recorded.or_else(unless_store_failed)?;
 
-/// Whether a sample of the log, including its end, has a chunk from after `horizon`. The snapshot's writer then had a clock
-/// that was behind.
-async fn has_recent(backup: &Timeline, log: &[Source], horizon: UnixMillis) -> Result<bool> {
-    for object in log.iter().rev().step_by(log.len().div_ceil(TIMES_SAMPLED).max(1)) {
-        match backup.read(*object).await {
-            Ok(piece) if piece.chunks.iter().any(|chunk| chunk.created_at > horizon && chunk.created_at <= now()) => {
-                return Ok(true);
-            }
-            // A damaged object holds no point that could be kept.
-            Ok(_) | Err(ReadError::Bad { .. } | ReadError::Missing { .. }) => {}
-            // Without its key, only the snapshot's time is known.
-            Err(ReadError::Store(error)) if netsy_bucket::encryption::lacks_key(&error) => {}
-            Err(error) => return Err(error.into()),
-        }
+    for keys in unused {
+        delete_all(&**bucket, keys).await?;
     }
-    Ok(false)
+    if is_recorded { Ok(()) } else { record().await }
 }
 
 /// Whether the log after the snapshot reaches the end of a stretch that it lies in.
@@ -89,32 +153,17 @@ fn leads_on(snapshot: &SnapshotManifest, catalog: &Catalog, state: &BackupState)
     stretches.peek().is_some() && stretches.all(|(_, last)| *last <= reached)
 }
 
-/// The last of the snapshots that are all older than `horizon`. Times from the future or out of order come from a wrong
-/// clock, and neither stop the deletion nor extend it.
-fn newest_before(times: &[UnixMillis], horizon: UnixMillis, now: UnixMillis) -> Option<usize> {
-    let mut newest: Option<usize> = None;
-    for (at, &time) in times.iter().enumerate().filter(|(_, time)| **time <= now) {
-        if time > horizon {
-            break;
-        }
-        if newest.is_none_or(|newest| times[newest] <= time) {
-            newest = Some(at);
-        }
-    }
-    newest
-}
-
 /// The manifests before `first`, and the parts that only they name.
-async fn unused_snapshot_objects(
-    backup: &Timeline,
+fn unused_snapshot_objects(
+    objects: Vec<Listed>,
     catalog: &Catalog,
     first: &SnapshotManifest,
-) -> Result<(Vec<String>, Vec<String>)> {
+) -> (Vec<String>, Vec<String>) {
     let kept = catalog.bases.iter().flatten().filter(|snapshot| snapshot.last_index >= first.last_index);
     let named: HashSet<_> = kept.flat_map(|snapshot| &snapshot.parts).map(|part| &part.key).collect();
     let mut manifests = vec![];
     let mut parts = vec![];
-    for object in list_all(&**backup.log.bucket(), layout::SNAPSHOTS, None).await? {
+    for object in objects {
         match layout::parse_snapshot(&object.key) {
             Some(SnapshotKey::Manifest(index)) if index < first.last_index => manifests.push(object.key),
             Some(SnapshotKey::Part { index, .. }) if index < first.last_index && !named.contains(&object.key) => {
@@ -123,7 +172,7 @@ async fn unused_snapshot_objects(
             _ => {}
         }
     }
-    Ok((manifests, parts))
+    (manifests, parts)
 }
 
 fn beginning_at(mut state: BackupState, seq: ChunkSeq) -> BackupState {
@@ -132,21 +181,4 @@ fn beginning_at(mut state: BackupState, seq: ChunkSeq) -> BackupState {
         *after = seq.max(*after);
     }
     state
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_snapshot_from_a_wrong_clock_neither_stops_nor_extends_the_deletion() {
-        let first = |times: &[i64]| {
-            newest_before(&times.iter().copied().map(UnixMillis).collect::<Vec<_>>(), UnixMillis(50), UnixMillis(100))
-        };
-        assert_eq!(first(&[10, 40, 60, 90]), Some(1));
-        assert_eq!(first(&[60, 90]), None);
-        assert_eq!(first(&[10, 9_000, 40, 60]), Some(2));
-        assert_eq!(first(&[10, 40, -9_000, 90]), Some(1));
-        assert_eq!(first(&[10, 60, 20]), Some(0));
-    }
 }

@@ -20,8 +20,16 @@ const SHORT_LOG_BYTES: u64 = 64 << 20;
 /// The first seal, which identifies the history, is at most this chunk.
 const FIRST_SEAL_MAX: ChunkSeq = ChunkSeq(2);
 
-/// Returns the backup's new first point, if older ones were deleted.
+/// Copies a newer snapshot if one is due, and then expires points even if that failed. Returns the backup's new first point, if
+/// older ones were deleted.
 pub(super) async fn run(copier: &mut Copier<'_>, head: &Mutex<Head>) -> Result<Option<Moment>> {
+    let refreshed = refresh(copier, head).await;
+    let retention = head.lock().await.retention;
+    let expired = retention::expire(head, copier.source, Moment::default(), retention).await;
+    refreshed.and(expired)
+}
+
+async fn refresh(copier: &mut Copier<'_>, head: &Mutex<Head>) -> Result<()> {
     let (backup, retention) = {
         let head = head.lock().await;
         (head.timeline(&copier.source.progress), head.retention)
@@ -39,7 +47,7 @@ pub(super) async fn run(copier: &mut Copier<'_>, head: &Mutex<Head>) -> Result<O
         let state = head.state.clone().map(shorten);
         head.save(state).await?;
     }
-    retention::expire(head, &backup, retention).await
+    Ok(())
 }
 
 /// Random overwrites change every part of a snapshot, so a newer one is copied only once the log has outgrown it or the

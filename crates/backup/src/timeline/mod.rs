@@ -286,6 +286,11 @@ impl Timeline {
         self.damage.lock().push(error);
     }
 
+    /// For an object that has been replaced.
+    pub(crate) fn forget_damage(&self, key: &str) {
+        self.damage.lock().retain(|known| known.key() != Some(key));
+    }
+
     /// Including the objects that are left out.
     fn damaged_keys(&self) -> HashSet<String> {
         let mut keys = self.left_out.lock().clone();

@@ -427,7 +427,7 @@ pub struct SnapshotManifest {
     pub node_id: NodeId,
     /// The process that wrote it.
     pub session: Session,
-    /// When it was started, by the writer's clock. Retention counts from this time.
+    /// When it was started, by the writer's clock. Retention counts from this time, if a second witness agrees.
     pub created_at: UnixMillis,
     /// The version of the binary that wrote it.
     pub version: String,

@@ -4,6 +4,7 @@
 
 use crate::control::manifest::{ClusterManifest, JsonObject, ManifestError, SCHEMA_VERSION};
 use crate::control::replication::Replication;
+use crate::expiry::MeasuredAges;
 use crate::format::LogPoint;
 use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce, UnixMillis};
@@ -25,6 +26,26 @@ pub struct Placeholder {
     /// What the prefix holds.
     pub holds: Contents,
     details: BackupDetails,
+    /// Only a backup stores it.
+    pub upkeep: BackupUpkeep,
+}
+
+/// What one run of a backup leaves for the next. An older release drops it, which delays expiry and restarts the reading.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupUpkeep {
+    /// The ages of the backup's snapshots.
+    pub ages: MeasuredAges,
+    /// The key of the object that was read back last. The next run continues below it.
+    pub read_back_to: Option<String>,
+    /// The keys of damaged objects that the source could not replace.
+    pub damaged: Vec<String>,
+}
+
+impl BackupUpkeep {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Stored among the fields of [`Contents::Backup`], the only place where older releases ignore unknown ones.
@@ -51,6 +72,7 @@ struct Stored {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[allow(clippy::large_enum_variant, reason = "only one is in memory at a time")]
 enum StoredContents {
     UnfinishedRestore,
     Backup {
@@ -64,28 +86,34 @@ enum StoredContents {
         replication: Option<Replication>,
         #[serde(skip_serializing_if = "Option::is_none")]
         location: Option<String>,
+        #[serde(default, skip_serializing_if = "BackupUpkeep::is_empty")]
+        upkeep: BackupUpkeep,
     },
 }
 
 impl From<Stored> for Placeholder {
     fn from(Stored { schema_version, cluster_id, nonce, holds }: Stored) -> Self {
-        let (holds, details) = match holds {
-            StoredContents::UnfinishedRestore => (Contents::UnfinishedRestore, BackupDetails::default()),
-            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location } => {
-                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms, replication, location })
+        let (holds, details, upkeep) = match holds {
+            StoredContents::UnfinishedRestore => {
+                (Contents::UnfinishedRestore, BackupDetails::default(), BackupUpkeep::default())
             }
+            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location, upkeep } => (
+                Contents::Backup { origin, state },
+                BackupDetails { cluster_uid, retention_ms, replication, location },
+                upkeep,
+            ),
         };
-        Self { schema_version, cluster_id, nonce, holds, details }
+        Self { schema_version, cluster_id, nonce, holds, details, upkeep }
     }
 }
 
 impl From<Placeholder> for Stored {
-    fn from(Placeholder { schema_version, cluster_id, nonce, holds, details }: Placeholder) -> Self {
+    fn from(Placeholder { schema_version, cluster_id, nonce, holds, details, upkeep }: Placeholder) -> Self {
         let BackupDetails { cluster_uid, retention_ms, replication, location } = details;
         let holds = match holds {
             Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
             Contents::Backup { origin, state } => {
-                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location }
+                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location, upkeep }
             }
         };
         Self { schema_version, cluster_id, nonce, holds }
@@ -129,7 +157,7 @@ impl Placeholder {
     pub fn new(cluster_id: &str, nonce: Nonce, holds: Contents) -> Self {
         let cluster_id = cluster_id.to_owned();
         let details = BackupDetails::default();
-        Self { schema_version: SCHEMA_VERSION, cluster_id, nonce, holds, details }
+        Self { schema_version: SCHEMA_VERSION, cluster_id, nonce, holds, details, upkeep: BackupUpkeep::default() }
     }
 
     /// Why no cluster can run here.

@@ -34,7 +34,7 @@ pub fn by_key<'a>(
             objects.extend(list_all(bucket, prefix, None).await?);
         }
         if has_bootstrap_file(bucket).await? {
-            objects.push(Listed { key: layout::BOOTSTRAP.to_owned(), size: 0 });
+            objects.push(Listed { key: layout::BOOTSTRAP.to_owned(), size: 0, stored_at: None });
         }
 
         let read =

@@ -164,7 +164,7 @@ impl Bucket for MemBucket {
             below
                 .filter(|(key, _)| after.is_none_or(|after| key.as_str() > after))
                 .take(limit)
-                .map(|(key, (bytes, _))| Listed { key: key.clone(), size: bytes.len() as u64 })
+                .map(|(key, (bytes, _))| Listed { key: key.clone(), size: bytes.len() as u64, stored_at: None })
                 .collect()
         })
     }
@@ -396,4 +396,9 @@ pub fn dynamic(bucket: &Arc<MemBucket>) -> Arc<dyn Bucket> {
 
 pub fn unkeyed(bucket: &Arc<MemBucket>) -> KeyedBucket {
     KeyedBucket::without_keys(bucket.clone())
+}
+
+/// A reading of the monotonic clock of a machine that never restarts.
+pub const fn uptime(millis: u64) -> netsy_bucket::expiry::Uptime {
+    netsy_bucket::expiry::Uptime { boot: 1, millis }
 }

@@ -1,7 +1,8 @@
 //! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`,
-//! `writer`, `history_limit`), checks and repairs the result (`check`, `start_check`, `repair`), and judges whether it
+//! `writer`, `history_limit`, `ages_file`), checks and repairs the result (`check`, `start_check`, `repair`), and judges whether it
 //! can be restored from (`results`, `verdict`).
 
+mod ages_file;
 pub(crate) mod check;
 mod history_limit;
 mod last_stop;

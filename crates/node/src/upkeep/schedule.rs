@@ -1,12 +1,13 @@
 //! Decides when to merge chunks, write a snapshot and collect garbage.
 
-use super::Last;
+use super::{Last, ages_file};
 use crate::error::TaskError;
 use crate::host::clock::unix_millis;
 use crate::host::{Host, failpoint};
 use crate::upkeep::Snapshotter;
 use netsy_api::ids::ChunkSeq;
 use netsy_api::record::migration::State;
+use netsy_bucket::expiry::Uptime;
 use netsy_bucket::format::LogPoint;
 use netsy_bucket::snapshot::CheckedSnapshot;
 use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
@@ -59,7 +60,9 @@ impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
         let usual = MergePolicy::default();
         let policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
-        let mut cleaner = GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max);
+        let ages = ages_file::load(&self.config.data_dir).await;
+        let mut cleaner =
+            GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max).with_ages(ages);
         self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
 
         let mut knows_history = false;
@@ -247,8 +250,11 @@ impl Snapshotter {
     ) -> Result<(), TaskError> {
         hold::point("garbage-collection").await;
 
-        let policy = GcPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
-        let report = cleaner.run(newest, &policy).await.map_err(TaskError::in_step("garbage collection"))?;
+        let retention_ms = self.config.snapshot_retention.as_millis() as i64;
+        let policy = GcPolicy { retention_ms, now: unix_millis(), uptime: Uptime::now() };
+        let report = cleaner.run(newest, &policy).await;
+        ages_file::save(&self.config.data_dir, cleaner.ages().clone()).await;
+        let report = report.map_err(TaskError::in_step("garbage collection"))?;
         failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });
         for wrong in &report.bad {
             tracing::warn!(

@@ -36,7 +36,9 @@ impl Store {
     pub(super) fn list(&self, prefix: &str, after: &str, limit: usize) -> Vec<Listed> {
         let below = self.objects.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
         let listed = below.filter(|(key, _)| key.as_str() > after).take(limit);
-        listed.map(|(key, object)| Listed { key: key.clone(), size: object.bytes.len() as u64 }).collect()
+        listed
+            .map(|(key, object)| Listed { key: key.clone(), size: object.bytes.len() as u64, stored_at: None })
+            .collect()
     }
 
     pub(super) fn list_tagged(&self, prefix: &str, after: &str, limit: usize) -> Vec<Tagged> {

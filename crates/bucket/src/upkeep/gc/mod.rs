@@ -11,6 +11,7 @@ pub use size_limit::{HistorySize, SNAPSHOTS_PER_LIMIT};
 
 use crate::control::manifest::SnapshotManifest;
 use crate::encryption::{lacks_key, read_without_key};
+use crate::expiry::{DatedSnapshot, MeasuredAges, StoreAges, Uptime, Witnesses, history_start};
 use crate::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use crate::log::{ListedChunk, ListedSegment, LogListing, ObjectLog, rules};
 use crate::read::ReadError;
@@ -18,7 +19,7 @@ use crate::snapshot::{CheckedSnapshot, read_snapshot_manifest};
 use crate::upkeep::merge::{CheckedSegment, check_segment};
 use futures::stream::{self, StreamExt};
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
-use netsy_objects::bucket::BucketError;
+use netsy_objects::bucket::{BucketError, Listed};
 use netsy_objects::layout::{self, SnapshotKey};
 use netsy_objects::retry::{delete_all, list_all, retried};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -26,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 /// Snapshots kept regardless of age, so that a restore can fall back from a damaged one.
 pub const SNAPSHOTS_MIN: usize = 2;
 /// About this many snapshots are kept within the retention period, as starting points for a restore.
-pub const SNAPSHOTS_PER_RETENTION: i64 = 24;
+pub const SNAPSHOTS_PER_RETENTION: u64 = 24;
 /// No snapshot is kept merely to split a shorter stretch of the log; see [`sparing_recent`].
 const STRETCH_ENTRIES_MIN: u64 = 20_000;
 /// Chunk headers read concurrently.
@@ -37,17 +38,32 @@ const COVERED_PER_STEP: usize = 1000;
 /// How much history to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GcPolicy {
-    /// Every state within this many milliseconds of `now` stays restorable.
+    /// Every state of the last this many milliseconds stays restorable.
     pub retention_ms: i64,
-    /// The current time. A wrong clock retains too much or too little history, but never harms the newest state.
+    /// The wall clock, which alone deletes nothing: see [`crate::expiry`].
     pub now: UnixMillis,
+    /// The monotonic clock.
+    pub uptime: Uptime,
 }
 
-impl GcPolicy {
-    /// The oldest time that must stay restorable.
-    fn horizon(&self) -> UnixMillis {
-        UnixMillis(self.now.0.saturating_sub(self.retention_ms.max(0)))
-    }
+/// Where the history starts after a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Start {
+    /// No snapshot is older than the retention, so the whole log stays.
+    Unchanged,
+    /// At this snapshot, or at an earlier one that remains.
+    ByAge(LogIndex),
+    /// At the oldest snapshot that the size limit leaves.
+    BySize,
+}
+
+/// One listing of the snapshots' objects.
+struct SnapshotListing {
+    /// The indexes that have a manifest.
+    indexes: Vec<LogIndex>,
+    /// Every part's key, with the index in its prefix.
+    parts: Vec<(LogIndex, String)>,
+    ages: StoreAges,
 }
 
 /// What was deleted.
@@ -95,6 +111,7 @@ pub struct GarbageCollector {
     missing_before: HashSet<String>,
     history_bytes_max: Option<u64>,
     has_shortened: bool,
+    ages: MeasuredAges,
 }
 
 impl GarbageCollector {
@@ -108,7 +125,19 @@ impl GarbageCollector {
             missing_before: HashSet::new(),
             history_bytes_max: None,
             has_shortened: false,
+            ages: MeasuredAges::default(),
         }
+    }
+
+    /// Continues the measurements of an earlier process.
+    #[must_use]
+    pub fn with_ages(self, ages: MeasuredAges) -> Self {
+        Self { ages, ..self }
+    }
+
+    /// The snapshots' ages at the last [`run`](Self::run).
+    pub fn ages(&self) -> &MeasuredAges {
+        &self.ages
     }
 
     /// Runs one garbage collection.
@@ -119,12 +148,13 @@ impl GarbageCollector {
         self.missing_before = std::mem::take(&mut self.missing);
         let mut report = GcReport::default();
         self.has_shortened = false;
+        self.ages.advance(policy.uptime);
         let mut covered = ChunkSeq(0);
         let mut is_limited = false;
         if let Some(newest) = newest {
-            is_limited = self.expire_snapshots(newest, policy, &mut report).await?;
-            let horizon = if is_limited { UnixMillis(i64::MAX) } else { policy.horizon() };
-            covered = self.sweep_parts(newest, horizon, &mut report).await?;
+            let start = self.expire_snapshots(newest, policy, &mut report).await?;
+            is_limited = start == Start::BySize;
+            covered = self.sweep_parts(newest, start, &mut report).await?;
         }
         let listing = self.log.list(ChunkSeq(0)).await?;
         self.delete_merged(&listing, covered, &mut report).await?;
@@ -145,19 +175,22 @@ impl GarbageCollector {
         }
     }
 
-    /// Deletes manifests that are neither new nor needed to reach back. Returns whether the size limit, and not the
-    /// retention, decides where the history starts.
+    /// Deletes manifests that are neither new nor needed to reach back.
     async fn expire_snapshots(
         &mut self,
         newest: &CheckedSnapshot,
         policy: &GcPolicy,
         report: &mut GcReport,
-    ) -> Result<bool, BucketError> {
-        let (indexes, _) = self.list_snapshots().await?;
+    ) -> Result<Start, BucketError> {
+        let listing = self.list_snapshots().await?;
         let mut older = Vec::new();
-        for index in indexes.into_iter().filter(|&index| index < newest.index()) {
+        let mut dated = Vec::new();
+        for index in listing.indexes.into_iter().filter(|&index| index < newest.index()) {
             match self.snapshot_info(index).await {
-                Ok(kept) => older.push((index, kept.created_at)),
+                Ok(kept) => {
+                    older.push((index, kept.created_at));
+                    dated.push(DatedSnapshot { index, created_at: kept.created_at });
+                }
                 Err(ReadError::Store(error)) => return Err(error),
                 // No loader can use it, so it expires, along with the parts that only it references.
                 Err(error @ ReadError::Bad { .. }) => {
@@ -168,7 +201,14 @@ impl GarbageCollector {
                 Err(_) => {}
             }
         }
-        let by_age = expired(&older, newest.manifest().created_at, policy);
+
+        dated.push(DatedSnapshot { index: newest.index(), created_at: newest.manifest().created_at });
+        self.ages.track(&dated);
+        let retention_ms = policy.retention_ms.max(0).unsigned_abs();
+        let witnesses = Witnesses { now: policy.now, store: &listing.ages, measured: &self.ages };
+        let anchor = history_start(&dated, retention_ms, witnesses);
+
+        let by_age = expired(&older, anchor, retention_ms);
         let mut expired = sparing_recent(&older, &by_age);
         let mut is_limited = false;
         if let Some(limit) = self.history_bytes_max {
@@ -176,8 +216,9 @@ impl GarbageCollector {
             let readable: Vec<_> =
                 older.iter().filter_map(|(index, _)| Some((*index, self.manifests.get(index)?))).collect();
             let newest = SnapshotInfo::of(newest.manifest());
-            let apply_limit =
-                |expired: &mut Vec<LogIndex>| size_limit::apply(limit, &log, &readable, &newest, policy, expired);
+            let apply_limit = |expired: &mut Vec<LogIndex>| {
+                size_limit::apply(limit, &log, &readable, &newest, anchor.is_none(), expired)
+            };
 
             // A longer history is worth more than a faster read of its end.
             if apply_limit(&mut expired) {
@@ -191,25 +232,25 @@ impl GarbageCollector {
         for index in expired {
             self.manifests.remove(&index);
         }
-        Ok(is_limited)
+        Ok(if is_limited { Start::BySize } else { anchor.map_or(Start::Unchanged, Start::ByAge) })
     }
 
     /// Deletes parts that no remaining manifest references. Returns the last chunk that all remaining snapshots cover,
-    /// or 0 if the oldest one is newer than `horizon`.
+    /// or 0 if the history starts before the oldest one.
     async fn sweep_parts(
         &mut self,
         newest: &CheckedSnapshot,
-        horizon: UnixMillis,
+        start: Start,
         report: &mut GcReport,
     ) -> Result<ChunkSeq, BucketError> {
         // This LIST must start after the manifest deletes, so that it returns every manifest that can protect a part.
-        let (indexes, parts) = self.list_snapshots().await?;
+        let SnapshotListing { indexes, parts, .. } = self.list_snapshots().await?;
         let mut named = HashSet::new();
-        let mut oldest: Option<(ChunkSeq, UnixMillis)> = None;
+        let mut oldest: Option<(LogIndex, ChunkSeq)> = None;
         for &index in &indexes {
             match self.snapshot_info(index).await {
                 Ok(kept) => {
-                    oldest = oldest.or(Some((kept.seq, kept.created_at)));
+                    oldest = oldest.or(Some((index, kept.seq)));
                     named.extend(kept.parts.keys().cloned());
                 }
                 Err(ReadError::Store(error)) => return Err(error),
@@ -229,23 +270,26 @@ impl GarbageCollector {
         delete_all(&**self.log.bucket(), &unused).await?;
         report.parts += unused.len();
 
-        let covered = oldest.filter(|(_, created_at)| *created_at <= horizon).map_or(ChunkSeq(0), |(seq, _)| seq);
+        let covered = match (oldest, start) {
+            (Some((_, seq)), Start::BySize) => seq,
+            (Some((index, seq)), Start::ByAge(anchor)) if index <= anchor => seq,
+            _ => ChunkSeq(0),
+        };
         Ok(covered.min(newest.manifest().seq))
     }
 
-    /// Returns the indexes that have a manifest, and every part's key with the index in its prefix.
-    async fn list_snapshots(&mut self) -> Result<(Vec<LogIndex>, Vec<(LogIndex, String)>), BucketError> {
-        let mut indexes = Vec::new();
-        let mut parts = Vec::new();
-        for listed in list_all(&**self.log.bucket(), layout::SNAPSHOTS, None).await? {
-            match layout::parse_snapshot(&listed.key) {
-                Some(SnapshotKey::Manifest(index)) => indexes.push(index),
-                Some(SnapshotKey::Part { index, .. }) => parts.push((index, listed.key)),
+    async fn list_snapshots(&mut self) -> Result<SnapshotListing, BucketError> {
+        let objects = list_all(&**self.log.bucket(), layout::SNAPSHOTS, None).await?;
+        let mut listing = SnapshotListing { indexes: Vec::new(), parts: Vec::new(), ages: StoreAges::of(&objects) };
+        for Listed { key, .. } in objects {
+            match layout::parse_snapshot(&key) {
+                Some(SnapshotKey::Manifest(index)) => listing.indexes.push(index),
+                Some(SnapshotKey::Part { index, .. }) => listing.parts.push((index, key)),
                 None => {}
             }
         }
-        self.manifests.retain(|index, _| indexes.contains(index));
-        Ok((indexes, parts))
+        self.manifests.retain(|index, _| listing.indexes.contains(index));
+        Ok(listing)
     }
 
     async fn snapshot_info(&mut self, index: LogIndex) -> Result<&SnapshotInfo, ReadError> {
@@ -381,20 +425,13 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
 
 /// Selects the snapshots to delete. `older` ascends by index and excludes the newest, which is always kept.
 ///
-/// Keeps the last snapshot from before the retention period (the anchor), because restores to later times start from
-/// it. After the anchor it keeps one per time step, and always the newest [`SNAPSHOTS_MIN`].
-fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPolicy) -> Vec<LogIndex> {
-    let retention = policy.retention_ms.max(0);
-    let horizon = policy.horizon().0;
-    let step = (retention / SNAPSHOTS_PER_RETENTION).unsigned_abs();
+/// Keeps the snapshot at which the history starts (the anchor), or the oldest if there is none. After that it keeps one per
+/// time step, and always the newest [`SNAPSHOTS_MIN`]. The log between them stays, so wrong dates lose no point here.
+fn expired(older: &[(LogIndex, UnixMillis)], anchor: Option<LogIndex>, retention_ms: u64) -> Vec<LogIndex> {
+    let step = retention_ms / SNAPSHOTS_PER_RETENTION;
     let spared = older.len().saturating_sub(SNAPSHOTS_MIN - 1);
-
     // The newest snapshot may itself be the anchor.
-    let anchor = if newest.0 <= horizon {
-        older.len()
-    } else {
-        older.iter().rposition(|(_, at)| at.0 > i64::MIN && at.0 <= horizon).unwrap_or(0)
-    };
+    let anchor = anchor.map_or(0, |anchor| older.partition_point(|(index, _)| *index < anchor));
 
     let mut last_kept: Option<i64> = None;
     let mut expired = Vec::new();
@@ -443,9 +480,16 @@ fn sparing_recent(older: &[(LogIndex, UnixMillis)], expired: &[LogIndex]) -> Vec
 mod tests {
     use super::*;
 
+    /// As if a second witness confirmed every date.
+    fn expired_by_date(older: &[(LogIndex, UnixMillis)], newest: i64, retention_ms: i64, now: i64) -> Vec<LogIndex> {
+        let all = older.iter().copied().chain([(LogIndex(u64::MAX), UnixMillis(newest))]);
+        let anchor = all.filter(|(_, at)| at.0 > i64::MIN && at.0 <= now - retention_ms).map(|(index, _)| index).max();
+        expired(older, anchor, retention_ms.unsigned_abs())
+    }
+
     fn left(times: &[i64], newest: i64, retention_ms: i64, now: i64) -> Vec<i64> {
         let older: Vec<_> = times.iter().enumerate().map(|(i, &t)| (LogIndex(i as u64 + 1), UnixMillis(t))).collect();
-        let gone = expired(&older, UnixMillis(newest), &GcPolicy { retention_ms, now: UnixMillis(now) });
+        let gone = expired_by_date(&older, newest, retention_ms, now);
         older.iter().filter(|(index, _)| !gone.contains(index)).map(|(_, t)| t.0).collect()
     }
 
@@ -456,7 +500,7 @@ mod tests {
         assert_eq!(left(&[10, 20, 30, 40], 50, 1000, 60), [10, 40]);
         assert_eq!(left(&[10, 52, 104, 156], 208, 1200, 210), [10, 104, 156]);
         assert_eq!(left(&[], 50, 0, 60), [0; 0]);
-        // A clock that is behind keeps more, and one that is ahead keeps less. The newest snapshots always stay.
+        // The newest snapshots always stay.
         assert_eq!(left(&[10, 20, 30], 40, 10, -100), [10, 20, 30]);
         assert_eq!(left(&[10, 20, 30], 40, 10, i64::MAX), [30]);
         assert_eq!(left(&[10, i64::MIN, 30], 40, 1000, 50), [10, 30]);
@@ -482,7 +526,7 @@ mod tests {
         let mut kept: Vec<(LogIndex, UnixMillis)> = vec![];
         for newest in (INTERVAL..17_280_000).step_by(INTERVAL as usize) {
             let now = UnixMillis(newest as i64 * 10);
-            let by_age = expired(&kept, now, &GcPolicy { retention_ms: 24 * 3_600_000, now });
+            let by_age = expired_by_date(&kept, now.0, 24 * 3_600_000, now.0);
             let gone = sparing_recent(&kept, &by_age);
             kept.retain(|(index, _)| !gone.contains(index));
             kept.push((LogIndex(newest), now));

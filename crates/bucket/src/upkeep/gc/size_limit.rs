@@ -3,7 +3,7 @@
 //! The history is everything that the bucket holds beside the newest snapshot: the log, and the parts that only older
 //! snapshots name. The limit only expires snapshots earlier than their age would, so the rules for deleting are unchanged.
 
-use super::{GarbageCollector, GcPolicy, SNAPSHOTS_MIN, SnapshotInfo};
+use super::{GarbageCollector, SNAPSHOTS_MIN, SnapshotInfo};
 use crate::log::LogListing;
 use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, LogIndex};
@@ -37,8 +37,7 @@ impl GarbageCollector {
 
     /// Measures the history. Snapshots whose manifest cannot be decoded are left out.
     pub async fn history_size(&mut self) -> Result<HistorySize, BucketError> {
-        let (indexes, _) = self.list_snapshots().await?;
-        for index in indexes {
+        for index in self.list_snapshots().await?.indexes {
             if let Err(ReadError::Store(error)) = self.snapshot_info(index).await {
                 return Err(error);
             }
@@ -53,13 +52,14 @@ impl GarbageCollector {
 }
 
 /// Changes `expired`, which age has chosen from the ascending `older`, so that the rest fits into `limit`. Returns whether the
-/// history must now start later than age requires, at the oldest remaining snapshot.
+/// history must now start later than age requires, at the oldest remaining snapshot. With `keeps_whole_log`, age
+/// would delete none of the log.
 pub(super) fn apply(
     limit: u64,
     log: &LogListing,
     older: &[(LogIndex, &SnapshotInfo)],
     newest: &SnapshotInfo,
-    policy: &GcPolicy,
+    keeps_whole_log: bool,
     expired: &mut Vec<LogIndex>,
 ) -> bool {
     let mut kept: Vec<(LogIndex, &SnapshotInfo)> = Vec::new();
@@ -83,7 +83,6 @@ pub(super) fn apply(
     let fits = |from: usize, after: ChunkSeq| {
         parts_bytes(kept[from..].iter().map(|(_, snapshot)| *snapshot), newest) + log_bytes(log, after) <= limit
     };
-    let keeps_whole_log = oldest(0).created_at > policy.horizon();
     if fits(0, if keeps_whole_log { ChunkSeq(0) } else { oldest(0).seq }) {
         return false;
     }

@@ -4,7 +4,7 @@ use super::freshness::{Freshness, Tolerance};
 use super::{follow, freshness};
 use crate::command::output::count;
 use crate::command::progress;
-use crate::command::source::location::{self, BucketArgs};
+use crate::command::source::location::{self, BucketArgs, Location};
 use crate::command::terminal::say;
 use crate::config::values::{self, ValueError};
 use crate::{input, logs};
@@ -12,6 +12,9 @@ use anyhow::{anyhow, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use netsy_backup::{BackedUp, Copied, Retention, Timeline, Verification, utc};
+use netsy_bucket::encryption::KeyedBucket;
+use netsy_objects::probe::ProbeFailed;
+use netsy_runtime::progress::Progress;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -25,7 +28,7 @@ pub struct BackupArgs {
     /// A new backup keeps 30d.
     #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     retention: Option<Retention>,
-    /// Read every object of the backup, and copy damaged ones again. Otherwise only their sizes are checked.
+    /// Read every object of the backup, and copy damaged ones again. Otherwise each run reads the next 64 MiB.
     #[arg(long, conflicts_with = "follow")]
     read_all: bool,
     /// Keep running, and copy new writes within seconds.
@@ -91,8 +94,8 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     let (done, timeline, target) = progress::run(async |progress| {
         let timeline = source.open_timeline(progress).await?;
         timeline.require_known_end()?;
-        let target = target.open_writable().await?;
-        let verification = if args.read_all { Verification::Contents } else { Verification::Sizes };
+        let target = open_target(&source, &target, args.retention).await?;
+        let verification = if args.read_all { Verification::Contents } else { Verification::Share };
         let done = netsy_backup::backup(&timeline, target.clone(), args.retention, verification).await?;
         progress::warn_of_damage(&timeline);
         Ok((done, timeline, target.describe()))
@@ -107,6 +110,27 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
         (Some(gap), Err(error)) => Err(anyhow!("{target}: {gap}. Also: {error:#}")),
         (None, checked) => checked,
     }
+}
+
+/// A store that has reached its quota refuses the probe's writes, but can still delete old points.
+pub(super) async fn open_target(
+    source: &Location,
+    target: &Location,
+    retention: Option<Retention>,
+) -> anyhow::Result<KeyedBucket> {
+    let refusal = match target.open_writable().await {
+        Err(error) if error.is::<ProbeFailed>() => error,
+        opened => return opened,
+    };
+
+    let make_room = async {
+        let unprobed = netsy_objects::open(&target.storage).await.ok()?.data;
+        let source = source.open_timeline(&Progress::default()).await.ok()?;
+        netsy_backup::make_room(&source, target.keys.attach(unprobed), retention).await
+    };
+    let Some(first) = make_room.await else { return Err(refusal) };
+    logs::on_stderr(&format!("warning: the target took no write, so the points before {first} were deleted first"));
+    target.open_writable().await
 }
 
 /// A source that is a backup is as old as its own schedule allows, so only `--stale-after` can limit that.

@@ -44,11 +44,11 @@ pub fn run(
         }
 
         let follow = async {
-            let source = reporter.open(async || source.open_read_only().await).await?;
+            let source_bucket = reporter.open(async || source.open_read_only().await).await?;
             // A backup that has to be started again gets the retention that it had.
             let retention = Cell::new(retention);
             loop {
-                let bucket = reporter.open(async || target.open_writable().await).await?;
+                let bucket = reporter.open(async || copy::open_target(source, target, retention.get()).await).await?;
                 let name = bucket.describe();
 
                 let report = |event: Followed| {
@@ -57,7 +57,7 @@ pub fn run(
                     }
                     reporter.report(event, &name);
                 };
-                let follow = netsy_backup::follow(source.clone(), bucket, retention.get(), progress, &report);
+                let follow = netsy_backup::follow(source_bucket.clone(), bucket, retention.get(), progress, &report);
                 tokio::select! {
                     Err(error) = follow => return anyhow::Result::<!>::Err(error.into()),
                     () = removed(target) => {}

@@ -3,6 +3,7 @@
 use std::collections::BinaryHeap;
 
 use futures::StreamExt;
+use netsy_api::ids::UnixMillis;
 use object_store::Error;
 use object_store::path::Path;
 
@@ -27,7 +28,7 @@ impl CloudBucket {
 
         let mut listed: Vec<Tagged> = Vec::new();
         // Without order, the smallest `limit` of all that come.
-        let mut smallest: BinaryHeap<(String, u64, Option<String>)> = BinaryHeap::new();
+        let mut smallest: BinaryHeap<Tagged> = BinaryHeap::new();
         while listed.len() < limit {
             let Some(meta) = objects.next().await else { break };
             let meta = meta.map_err(|e| fail(&e))?;
@@ -38,8 +39,10 @@ impl CloudBucket {
             }
 
             let tag = meta.e_tag.clone().filter(|tag| !tag.is_empty());
+            let stored_at = Some(UnixMillis(meta.last_modified.timestamp_millis())).filter(|time| time.0 > 0);
+            let object = Listed { key: key.to_string(), size: meta.size, stored_at };
             if matches!(self.dialect, Dialect::S3Express) {
-                smallest.push((key.to_string(), meta.size, tag));
+                smallest.push((object, tag));
                 if smallest.len() > limit {
                     smallest.pop();
                 }
@@ -49,12 +52,11 @@ impl CloudBucket {
             if listed.last().is_some_and(|(last, _)| last.key.as_str() >= key) {
                 return Err(BucketError::refused("list", prefix, "the store does not list keys in order"));
             }
-            listed.push((Listed { key: key.to_string(), size: meta.size }, tag));
+            listed.push((object, tag));
         }
 
         if matches!(self.dialect, Dialect::S3Express) {
-            listed =
-                smallest.into_sorted_vec().into_iter().map(|(key, size, tag)| (Listed { key, size }, tag)).collect();
+            listed = smallest.into_sorted_vec();
         }
         Ok(listed)
     }

@@ -349,7 +349,7 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
         }
 
         let tag = version_of(&stat).as_str().to_owned();
-        listed.push((Listed { key, size: stat.size }, Some(tag)));
+        listed.push((Listed { key, size: stat.size, stored_at: None }, Some(tag)));
     }
     Ok(listed)
 }

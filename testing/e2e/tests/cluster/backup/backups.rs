@@ -54,6 +54,7 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     let gap = format!("the changes of revisions {} to ", first + 1);
     let failed = backup(&source, &to).unwrap_err();
     assert!(failed.contains(&gap) && failed.contains("snapshot.retention"), "{failed}");
+    assert!(failed.contains("limits.history_bytes_max"), "{failed}");
     assert!(backup(&source, &to).unwrap().contains("Copied 0 objects"));
     let verified = run(&["verify", &text(&to)]).unwrap();
     assert!(
@@ -253,14 +254,38 @@ async fn every_damaged_object_of_a_backup_is_replaced_but_never_by_a_damaged_ori
             1 => std::fs::write(victim, &intact[..random.number() as usize % intact.len()]).unwrap(),
             _ => flip_a_bit(victim),
         }
-        let output = back_up(if round % 3 == 2 { &["--read-all"] } else { &[] });
+        let output = back_up(if round == 2 { &["--read-all"] } else { &[] });
         assert!(output.contains("replaced 1 damaged object"), "{}: {output}", victim.display());
         assert!(std::fs::read(victim).unwrap() == intact);
     }
+    flip_a_bit(&manifests(&to)[0]);
+    assert!(back_up(&[]).contains("replaced 1 damaged object"));
+
     let original = source.store().join(objects[objects.len() / 2].strip_prefix(&to).unwrap());
     std::fs::write(original, "").unwrap();
     drop(backup(&source, &to));
     assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
+}
+
+#[tokio::test]
+async fn damage_that_the_source_cannot_replace_is_bypassed_with_a_snapshot() {
+    let (source, client) = started_with_snapshots_held(NO_RETENTION).await;
+    let to = source.directory().join("backup");
+    client.put("key", "first").await;
+    client.put("key", "second").await;
+    // The backup copies no snapshot, so its latest state needs the whole log.
+    while source.store().join(chunk(2)).exists() {
+        backup_with(&source, &to, &["--retention", "forever"]).unwrap();
+        source.step("snapshots").await;
+        for number in 0..20 {
+            client.put("filler", number.to_string()).await;
+        }
+    }
+    flip_a_bit(&to.join(chunk(2)));
+
+    let output = backup(&source, &to).unwrap();
+    assert!(output.contains("1 damaged object that the source cannot replace"), "{output}");
+    assert_eq!(restored(&to, &[]).await.1.get("key").await.unwrap().value, "second");
 }
 
 #[tokio::test]

@@ -40,8 +40,13 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
     assert!(run(&["verify", &text(&to)]).unwrap().contains("Restorable: revision 1 ("));
 
     for flags in [&["--retention", "1s"][..], &[]] {
+        // Snapshots are copied once in each quarter of the retention.
+        tokio::time::sleep(Duration::from_millis(250)).await;
         let kept = take_snapshot(&source, &client).await;
+        // A snapshot's age in a directory counts from the run that copies it.
+        backup_with(&source, &to, flags).unwrap();
         tokio::time::sleep(Duration::from_millis(1100)).await;
+        client.put("key", "later").await;
         let before = files(&to);
         let output = backup_with(&source, &to, flags).unwrap();
         assert!(output.contains("It keeps points for 1s.") && output.contains("Deleted the points before"), "{output}");
@@ -70,15 +75,18 @@ async fn a_lost_part_is_copied_again_although_the_log_covers_it() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_keeps_the_points_before_it() {
-    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
+    let (mut source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     take_snapshot(&source, &client).await;
     backup_with(&source, &to, &["--retention", "1h"]).unwrap();
     let parts: Vec<_> =
         files(&to.join("snapshots")).into_iter().filter(|file| !file.ends_with("manifest.json")).collect();
-    flip_a_bit(&parts[0]);
-    let log = files(&to.join("log"));
     tokio::time::sleep(Duration::from_millis(20)).await;
+    client.put("key", "later").await;
+    source.node(1).stop().await;
+    flip_a_bit(&parts[0]);
+    flip_a_bit(&source.store().join(parts[0].strip_prefix(&to).unwrap()));
+    let log = files(&to.join("log"));
     assert!(backup_with(&source, &to, &["--retention", "10ms"]).unwrap_err().contains("its old points are kept"));
     assert!(log.iter().all(|chunk| chunk.exists()));
 }
@@ -130,4 +138,22 @@ async fn a_snapshot_from_a_clock_that_is_behind_expires_no_recent_point() {
     }
     assert!(!backup(&source, &to).unwrap().contains("Deleted"));
     assert!(run(&["verify", &text(&to)]).unwrap().contains("Restorable: revision 1 ("));
+}
+
+#[tokio::test]
+async fn a_restarted_node_continues_to_measure_the_age_of_its_history() {
+    let settings = r#""snapshot": { "threshold_records": 40, "retention": "1s" },"#;
+    let (mut source, client) = started_with_snapshots_held(settings).await;
+    let first = client.put("key", "first").await.to_string();
+    let store = text(source.store());
+    let is_kept = || run(&["get", "key", "--at", &first, "--bucket", &store]).is_ok();
+    take_snapshot(&source, &client).await;
+    assert!(is_kept());
+
+    source.node(1).stop().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    source.start().await;
+    let client = source.node(1).client().await;
+    take_snapshot(&source, &client).await;
+    assert!(!is_kept());
 }
