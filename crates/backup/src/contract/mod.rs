@@ -169,12 +169,8 @@ fn check_prefix(source: &SourceFacts, target: &TargetFacts, flags: &Flags) -> Re
 
 /// No revision is issued twice.
 fn revision(contents: &Contents, flags: &Flags, now: UnixMillis) -> Result<Revision, Refusal> {
-    if flags.keep_revisions {
-        return Ok(contents.at.revision);
-    }
-
-    let unreachable = contents.issued.iter().map(|issued| unreachable_after(*issued, now));
-    let floor = unreachable.fold(contents.at.revision, Ord::max);
+    let abandoned = if flags.keep_revisions { &[][..] } else { &contents.issued };
+    let floor = abandoned.iter().map(|issued| unreachable_after(*issued, now)).fold(contents.at.revision, Ord::max);
     let revision = floor.0.saturating_add_unsigned(flags.bump_revision.unwrap_or(0));
     if revision > REVISION_MAX {
         return Err(Refusal::RevisionTooHigh { limit: REVISION_MAX });

@@ -142,11 +142,10 @@ async fn a_restore_encrypts_under_a_new_key_or_decrypts_on_request() {
         let mut target = Nodes::new(1, "");
         let new_key = if encrypts { generate(&target, "key") } else { String::new() };
         let (from, to) = (text(&from), format!("file://{}", text(target.store())));
-        let restore = ["restore", "--from", &from, "--to", &to, "--cluster-id", "e2e", "--decrypt"];
-        if !encrypts {
-            assert!(run("", &restore[..7]).unwrap_err().contains("--decrypt"));
-        }
-        run(&new_key, &restore[..if encrypts { 7 } else { 8 }]).unwrap();
+        let flag = if encrypts { "--drop-others" } else { "--decrypt" };
+        let restore = ["restore", "--from", &from, "--to", &to, "--cluster-id", "e2e", flag];
+        assert!(run(&new_key, &restore[..7]).unwrap_err().contains(flag));
+        run(&new_key, &restore).unwrap();
         configure(&mut target, 1, &new_key);
         target.start().await;
         assert_eq!(count(&target.node(1).client().await).await, 100);

@@ -40,15 +40,15 @@ pub struct RestoreArgs {
     /// A revision, a time like 08:50 or 2027-01-05T10:00Z, or "15m ago". Needs a netsy bucket or backup.
     #[arg(long, value_name = "POINT", value_parser = point::parse, default_value = "latest")]
     at: Point,
-    /// Raise the revision by this much more than the automatic bump.
+    /// Raise the revision by this much, in addition to the automatic bump.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     bump_revision: Option<u64>,
     /// As in etcdutl; every bump compacts the history.
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
-    /// Keep the revision and history of a snapshot or a running member, as a migration does. Safe only if the source
-    /// takes no further write.
-    #[arg(long, conflicts_with = "bump_revision")]
+    /// Skip the automatic bump, so that a snapshot or a running member keeps its revision and history, as in a migration.
+    /// Safe only if the source takes no further write.
+    #[arg(long)]
     keep_revisions: bool,
     /// Accept an etcd database file without a valid SHA-256, such as a copy of member/snap/db.
     #[arg(long)]

@@ -327,7 +327,10 @@ async fn a_damaged_log_is_never_copied_and_restores_up_to_the_damage() {
     assert!(!to.join(&key).exists());
     assert!(run(&["verify", &text(&to)]).unwrap_err().contains("no backup into it has finished"));
     assert!(run(&["verify", &text(source.store())]).unwrap_err().contains("latest state cannot be restored"));
-    assert!(restore_into(&target, source.store(), &["--at", "2"]).unwrap().contains("1 key"));
+
+    // The damage may hide the withdrawal of a user.
+    assert!(restore_into(&target, source.store(), &["--at", "2"]).unwrap_err().contains("--allow-incomplete"));
+    assert!(restore_into(&target, source.store(), &["--at", "2", "--allow-incomplete"]).unwrap().contains("1 key"));
 }
 
 #[tokio::test]

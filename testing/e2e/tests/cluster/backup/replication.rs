@@ -1,6 +1,7 @@
 //! The `quorum`, `copies_min` and `elections` of a restored cluster.
 
 use super::*;
+use crate::cluster::etcd_mode::members::Members;
 use netsy_e2e::eventually;
 use netsy_e2e::nodes::edit_object;
 use serde_json::{Value, json};
@@ -20,7 +21,7 @@ fn restored_settings(from: &Path, replication: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_restore_inherits_what_its_target_does_not_state() {
+async fn a_restore_is_as_durable_as_its_source() {
     let (mut source, client) = started(1, DURABLE).await;
     client.put("key", "").await;
     let [first, second, unstarted] = ["first", "second", "unstarted"].map(|name| source.directory().join(name));
@@ -39,9 +40,10 @@ async fn a_restore_inherits_what_its_target_does_not_state() {
         assert_eq!(restored_settings(from, &json!({})), json!([0, 3, true]), "{from:?}");
     }
 
-    assert_eq!(restored_settings(&first, &json!({ "quorum": -1 })), json!([-1, 3, true]));
+    // The target chooses its elections, but cannot be less durable.
+    assert_eq!(restored_settings(&first, &json!({ "quorum": -1 })), json!([0, 3, true]));
     let stated = json!({ "copies_min": 2, "elections": "bucket" });
-    assert_eq!(restored_settings(&first, &stated), json!([0, 2, false]));
+    assert_eq!(restored_settings(&first, &stated), json!([0, 3, false]));
 
     // As an earlier release leaves a backup.
     edit_object(&first.join("cluster.json"), |placeholder| {
@@ -72,4 +74,22 @@ async fn a_backup_follows_a_change_of_the_settings() {
     source.command(1, &["cluster", "set", "--quorum=0"]).unwrap();
     backup(&source, &to).unwrap();
     assert_eq!(restored_settings(&to, &json!({}))[0], 0);
+}
+
+#[tokio::test]
+async fn one_copy_returns_only_to_a_single_member_in_etcd_mode() {
+    let (source, client) = started(1, r#""replication": { "copies_min": 1 },"#).await;
+    client.put("key", "").await;
+
+    let mut members = Members::new(1, "http", &[]);
+    run(&["restore", "--from", &text(source.store()), "--to", &members.storage().1]).unwrap();
+    let manifest = PathBuf::from(members.storage().1.strip_prefix("file://").unwrap()).join("cluster.json");
+    assert_eq!(read_json(&manifest)["copies_min"], 2);
+    members.start().await;
+    eventually("one copy", || read_json(&manifest)["copies_min"] == 1).await;
+
+    let (server, client) = restored(source.store(), &[]).await;
+    client.put("later", "").await;
+    server.await_voters(1).await;
+    assert_eq!(read_json(server.store().join("cluster.json"))["copies_min"], 2);
 }

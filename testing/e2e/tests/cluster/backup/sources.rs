@@ -18,7 +18,7 @@ pub(super) async fn save_snapshot(client: &Client, path: &Path) {
 async fn the_snapshot_of_a_running_member_keeps_revisions_history_and_leases() {
     let (mut source, client) = started(1, "").await;
     let url = source.node(1).url();
-    assert_eq!(restored(&url, &[]).await.1.put("first", "").await, 2);
+    assert_eq!(restored(&url, &["--keep-revisions"]).await.1.put("first", "").await, 2);
     let lease = client.grant(600, 0).await;
     for number in 0..60 {
         let request = put(format!("key/{}", number % 25), vec![number; usize::from(number) * 500]);
@@ -28,7 +28,7 @@ async fn the_snapshot_of_a_running_member_keeps_revisions_history_and_leases() {
     client.compact(30, true).await.unwrap();
 
     let mut nodes = Nodes::new(3, "");
-    assert!(restore_into(&nodes, &url, &[]).unwrap().contains("Revisions and history are unchanged"));
+    assert!(restore_into(&nodes, &url, &["--keep-revisions"]).unwrap().contains("Revisions and history are unchanged"));
     nodes.start().await;
     let copy = nodes.node(2).client().await;
     for revision in 30..=last {
@@ -45,10 +45,56 @@ async fn the_snapshot_of_a_running_member_keeps_revisions_history_and_leases() {
     assert_eq!(copy.put("next", "").await, last + 1);
     nodes.await_voters(3).await;
 
-    let (_nodes, bumped) = restored(&url, &["--bump-revision", "1000", "--mark-compacted"]).await;
+    let (_nodes, bumped) = restored(&url, &["--keep-revisions", "--bump-revision", "1000", "--mark-compacted"]).await;
     assert!(keys_at(&bumped, 0).await == keys_at(&client, 0).await);
     assert_watch_is_compacted(&bumped, last + 1).await;
     assert_eq!(bumped.put("next", "").await, last + 1001);
+}
+
+#[tokio::test]
+async fn a_snapshot_file_reuses_no_revision_and_does_not_fill_its_clusters_prefix() {
+    let (mut source, client) = started(1, "").await;
+    let file = source.directory().join("snapshot.db");
+    client.put("key", "saved").await;
+    save_snapshot(&client, &file).await;
+    let seen = client.put("key", "lost").await;
+
+    let (_nodes, copy) = restored(&file, &[]).await;
+    assert_watch_is_compacted(&copy, seen + 1).await;
+
+    let backup_directory = source.directory().join("backup");
+    backup(&source, &backup_directory).unwrap();
+    source.kill_all();
+    std::fs::remove_dir_all(source.store()).unwrap();
+    for from in [&file, &backup_directory] {
+        let refused = restore_into(&source, from, &[]).unwrap_err();
+        assert!(refused.contains("unused prefix") && refused.contains("--allow-same-prefix"), "{refused}");
+    }
+    assert_eq!(files(&source.store()), [] as [PathBuf; 0]);
+}
+
+#[tokio::test]
+async fn no_source_passes_for_the_latest_state_without_evidence() {
+    let (mut source, client) = started(3, "").await;
+    source.await_voters(3).await;
+    client.put("key", "early").await;
+    let is_stale = |from: &Path| restore_into(&Nodes::new(1, ""), from, &[]).unwrap_err().contains("--allow-stale");
+
+    // The restore waits for the running cluster's upload.
+    let primary = source.primary().await;
+    let [behind, other] = [primary % 3 + 1, (primary + 1) % 3 + 1];
+    source.node(behind).kill();
+    let last = source.node(primary).client().await.put("key", "late").await;
+    let output = restore_into(&Nodes::new(1, ""), source.store(), &[]).unwrap();
+    assert!(output.contains(&format!("as of revision {last},")), "{output}");
+
+    let older_disk = source.node(behind).database_dir();
+    assert!(is_stale(&older_disk));
+
+    source.node(primary).kill();
+    assert!(is_stale(&source.store()));
+    assert!(is_stale(source.node(other).url().as_ref()));
+    restore_into(&Nodes::new(1, ""), &older_disk, &["--allow-stale"]).unwrap();
 }
 
 #[tokio::test]
@@ -86,7 +132,7 @@ async fn a_stopped_nodes_data_directory_replaces_an_emptied_bucket() {
     assert!(restore_into(&Nodes::new(1, ""), &directory, &[]).unwrap_err().contains("in use"));
     source.kill_all();
     std::fs::remove_dir_all(source.store()).unwrap();
-    restore_into(&source, &directory, &[]).unwrap();
+    restore_into(&source, &directory, &["--allow-same-prefix"]).unwrap();
 
     // The old database belongs to the old history.
     source.spawn();

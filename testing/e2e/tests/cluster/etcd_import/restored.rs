@@ -35,11 +35,19 @@ async fn three_members_restore_on_an_empty_prefix_and_then_on_their_own() {
     let snapshot = snapshot_with(&members.servers[0], "saved");
     let expected = contents(&members.servers[0]);
     stop(&mut members.servers).await;
+    let mut seen = 0;
     for round in ["first", "second"] {
         members.servers.iter_mut().for_each(|server| restore(server, snapshot.path()));
         start(&mut members.servers[..2], use_netsy).await;
-        assert_eq!(contents(&members.servers[0]), expected, "{round}");
+        let restored = contents(&members.servers[0]);
+        assert_eq!(restored[1], expected[1], "{round}");
+        if round == "first" {
+            assert_eq!(restored[0], expected[0], "an empty prefix keeps the revision");
+        }
+        assert!(restored[0].as_i64().unwrap() > seen, "{round}: {restored}");
+
         etcdctl(&members.servers[0], &format!("put key {round}"));
+        seen = contents(&members.servers[0])[0].as_i64().unwrap();
         // A member that starts late joins the others, and rewinds nothing.
         start(&mut members.servers[2..], use_netsy).await;
         assert_eq!(value(&members.servers[2]), round);
@@ -177,6 +185,7 @@ async fn a_replacement_that_is_killed_at_any_step_continues_and_loses_nothing() 
     }
     start(&mut members.servers, use_netsy).await;
     assert_eq!(value(&members.servers[0]), "saved");
+    assert!(contents(&members.servers[0])[0].as_i64().unwrap() > 1_000_000_000, "the revision is bumped");
     assert_eq!(replaced_values(&members), ["current"]);
 }
 
@@ -260,7 +269,9 @@ async fn a_data_directory_whose_bucket_was_overwritten_continues_once_the_prefix
     let earlier = server.data_dir().with_extension("earlier");
     std::fs::rename(server.data_dir(), &earlier).unwrap();
     std::fs::remove_dir_all(&store).unwrap();
-    server.command(&["restore", "--from", snapshot.path().to_str().unwrap(), "--to", &url]).unwrap();
+    server
+        .command(&["restore", "--from", snapshot.path().to_str().unwrap(), "--to", &url, "--allow-same-prefix"])
+        .unwrap();
     server.start_again().await;
     server.stop().await;
     std::fs::remove_dir_all(server.data_dir()).unwrap();

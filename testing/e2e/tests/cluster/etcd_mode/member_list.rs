@@ -131,7 +131,7 @@ async fn an_operator_keeps_the_history_of_a_disk_whose_image_has_taken_its_place
     let settings = serde_json::json!({ "cluster_id": "restored", "storage": { "provider": "file", "path": storage } });
     std::fs::write(&config, settings.to_string()).unwrap();
     let config = config.to_str().unwrap();
-    server.command(&["restore", "--from", data_dir.to_str().unwrap(), "--config", config]).unwrap();
+    server.command(&["restore", "--from", data_dir.to_str().unwrap(), "--config", config, "--allow-stale"]).unwrap();
     std::fs::rename(&data_dir, &original).unwrap();
     server.options_mut().env.retain(|(name, _)| name != "NETSY_CONFIG");
     server.options_mut().env.push(("NETSY_CONFIG".into(), config.into()));
