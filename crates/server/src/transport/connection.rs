@@ -261,6 +261,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
             self.check_eviction(cx)?;
         }
 
+        // The reset of the dropped response has woken this task.
+        if self.shared.dropped_response.swap(false, Ordering::Relaxed) && self.shared.may_hold_reservations() {
+            self.keepalive.ping(&self.wire, cx, stall::STALL_AFTER);
+        }
         self.keepalive.poll(&self.wire, cx)
     }
 
@@ -377,36 +381,37 @@ struct Keepalive {
 }
 
 impl Keepalive {
+    /// Pings now, unless a ping is outstanding. The connection is closed if nothing arrives within `timeout`.
+    fn ping<S>(&mut self, wire: &Wire<S>, cx: &mut Context<'_>, timeout: Duration) {
+        let reads = wire.reads();
+        if self.waiting && reads == self.reads_seen {
+            return;
+        }
+        self.waiting = true;
+        self.reads_seen = reads;
+        if let Some(ping_pong) = &mut self.ping_pong {
+            // `h2` sends no ping until the ACK of the last one is taken.
+            let _ = ping_pong.poll_pong(cx);
+            // This fails only while an earlier ping is outstanding, which serves the same purpose.
+            let _ = ping_pong.send_ping(Ping::opaque());
+        }
+        self.timer.as_mut().reset(tokio::time::Instant::now() + timeout);
+    }
+
     fn poll<S>(&mut self, wire: &Wire<S>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let reads = wire.reads();
-            let silent = reads == self.reads_seen;
-            self.reads_seen = reads;
-
-            let next = match (silent, self.waiting) {
-                (true, true) => return Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-                (true, false) => {
-                    self.waiting = true;
-                    if let Some(ping_pong) = &mut self.ping_pong {
-                        // This fails only while an earlier ping is outstanding, which serves the same purpose.
-                        let _ = ping_pong.send_ping(Ping::opaque());
-                    }
-                    self.timeout
-                }
-                (false, _) => {
-                    self.waiting = false;
-                    self.after
-                }
-            };
-            self.timer.as_mut().reset(tokio::time::Instant::now() + next);
+            if reads != self.reads_seen {
+                self.reads_seen = reads;
+                self.waiting = false;
+                self.timer.as_mut().reset(tokio::time::Instant::now() + self.after);
+            } else if self.waiting {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            } else {
+                self.ping(wire, cx, self.timeout);
+            }
         }
 
-        if self.waiting
-            && let Some(ping_pong) = &mut self.ping_pong
-        {
-            // The result is not needed: the ping's ACK counts as a read.
-            let _ = ping_pong.poll_pong(cx);
-        }
         Poll::Pending
     }
 }

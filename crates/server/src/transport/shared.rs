@@ -6,7 +6,7 @@ use netsy_node::{ResponseBudget, Unavailable};
 use netsy_service::{Certificate, Connection};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use tokio::sync::{Semaphore, watch};
 
@@ -37,6 +37,8 @@ pub(crate) struct ConnShared {
     pub(crate) inflating: Arc<Semaphore>,
     /// Stalled responses are dropped when this budget is exhausted.
     pub(crate) budget: Option<Arc<ResponseBudget>>,
+    /// Set when a stalled response is dropped, and cleared by the connection's task.
+    pub(super) dropped_response: AtomicBool,
 }
 
 impl ConnShared {
@@ -62,6 +64,7 @@ impl ConnShared {
             drain,
             inflating: Arc::new(Semaphore::new(1)),
             budget,
+            dropped_response: AtomicBool::new(false),
         })
     }
 }

@@ -2,18 +2,22 @@
 //!
 //! A client may pause for as long as the response budget has memory to spare. When it has none, a stream that is blocked by
 //! flow control is reset. A connection whose socket is blocked cannot carry a reset, so it is closed.
+//!
+//! Each further request of a frozen client would take memory and stall in its turn. So after a reset the connection is
+//! pinged, and if the client stays silent, it is closed with all its requests.
 
 use super::shared::ConnShared;
 use netsy_net::LogRateLimit;
 use netsy_node::Reservation;
 use std::future::pending;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// A response is stalled if its client takes longer than [`STALL_AFTER`] to accept a slice of up to this size.
 pub(crate) const SLICE_BYTES_MAX: usize = 128 << 10;
 /// Shorter than the request timeout, so that a waiting write gets what is reclaimed.
-const STALL_AFTER: Duration = Duration::from_secs(3);
+pub(super) const STALL_AFTER: Duration = Duration::from_secs(3);
 /// Dropping a response of this size would free less than its stream costs.
 const NEGLIGIBLE_BYTES: usize = 4 << 10;
 
@@ -30,6 +34,7 @@ pub(crate) async fn stream_evicted(connection: &ConnShared, reservation: &mut Re
     if budget.try_charge(reservation, length) {
         budget.contended().await;
     }
+    connection.dropped_response.store(true, Ordering::Relaxed);
     log_eviction(connection, "stream");
 }
 

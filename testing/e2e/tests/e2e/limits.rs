@@ -211,11 +211,15 @@ async fn send_and_stall(server: &Server, request: &pb::TxnRequest, open_window: 
         raw.send(frame::SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &window].concat()).await.expect("settings");
         raw.send(frame::WINDOW_UPDATE, 0, 0, &window).await.expect("window");
     }
-    let headers = RawH2::call_headers("/etcdserverpb.KV/Txn");
-    raw.send(frame::HEADERS, frame::END_HEADERS, 1, &headers).await.expect("headers");
-    let message = [&[0][..], &(request.encoded_len() as u32).to_be_bytes(), &request.encode_to_vec()].concat();
-    raw.send(frame::DATA, frame::END_STREAM, 1, &message).await.expect("data");
+    send_txn(&mut raw, 1, request).await;
     raw
+}
+
+async fn send_txn(raw: &mut RawH2, stream: u32, request: &pb::TxnRequest) {
+    let headers = RawH2::call_headers("/etcdserverpb.KV/Txn");
+    raw.send(frame::HEADERS, frame::END_HEADERS, stream, &headers).await.expect("headers");
+    let message = [&[0][..], &(request.encoded_len() as u32).to_be_bytes(), &request.encode_to_vec()].concat();
+    raw.send(frame::DATA, frame::END_STREAM, stream, &message).await.expect("data");
 }
 
 /// Waits until a writing transaction has been applied.
@@ -268,6 +272,22 @@ async fn stalled_clients_are_evicted_only_when_another_needs_their_memory() {
         assert_eq!(response.responses.len(), 4);
         logged(&server, 60, &["stalled_response_dropped"]).await;
     }
+}
+
+#[tokio::test]
+async fn a_frozen_client_loses_its_waiting_requests_together() {
+    netsy_only!();
+    let server = Server::start().await;
+    let client = server.client().await;
+    put_long_keys(&client).await;
+    // Three at a time get memory, so one by one they would stall for a minute.
+    let mut frozen = RawH2::connect(server.address()).await.expect("connect");
+    for number in 0..60 {
+        send_txn(&mut frozen, 2 * number + 1, &amplifying_txn(126, None)).await;
+    }
+    // It sends nothing more: neither flow-control credit nor the ACK of a ping.
+    assert!(frozen.closed_within(Duration::from_secs(50)).await);
+    assert_eq!(client.txn(amplifying_txn(8, None)).await.expect("served").responses.len(), 4);
 }
 
 /// Starts a server under `ulimit ARGUMENTS`.
