@@ -52,6 +52,21 @@ impl Output {
         self.0.send(batch).await.map_err(|_| Error::Cancelled)
     }
 
+    /// Sends the rows of a snapshot part in small batches, so that the queue keeps no further parts in memory.
+    pub(crate) async fn send_rows(&self, rows: Vec<Row>) -> Result<()> {
+        let mut batch = vec![];
+        let mut bytes = 0;
+        for row in rows {
+            bytes += row.mutation.payload_bytes();
+            batch.push(row);
+            if batch.len() >= BATCH_ROWS_MAX || bytes >= BATCH_BYTES_MAX {
+                bytes = 0;
+                self.send(Batch::Rows(std::mem::take(&mut batch))).await?;
+            }
+        }
+        self.send(Batch::Rows(batch)).await
+    }
+
     /// Runs a producer that blocks.
     pub(crate) async fn blocking(
         self,

@@ -129,3 +129,10 @@ pub async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadError> {
         None => Err(ReadError::Missing { key: key.to_string() }),
     }
 }
+
+/// How many whole objects, such as snapshot parts, to copy or check at a time.
+pub fn objects_parallel() -> usize {
+    /// Five in six snapshot parts are smaller.
+    const OBJECT_BYTES: usize = 16 << 20;
+    netsy_runtime::memory::READ_AHEAD.count(OBJECT_BYTES, 8)
+}

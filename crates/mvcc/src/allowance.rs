@@ -10,7 +10,7 @@ use crate::store::StoreConfig;
 
 /// For each key of the scan limit. That is 80 MB by default, which the node's response pool can cover.
 const BYTES_PER_SCAN: usize = 8;
-/// The node's response pool is as large as its value cache, and at least this large.
+/// Without a memory limit, the node's response pool is as large as its value cache, and at least this large.
 const POOL_BYTES_MIN: usize = 256 << 20;
 
 /// The bytes that further ranges may keep.

@@ -25,6 +25,13 @@ pub enum NodeError {
     /// The local database could not be read.
     #[error("local database: {0}")]
     Database(String),
+    /// The response does not fit the memory limit. The request had no effect.
+    #[error(
+        "netsy: the response needs more than the {} MiB that this node's memory limit allows: \
+         request fewer keys at a time, or raise the limit",
+        .bytes_max >> 20
+    )]
+    ResponseTooLarge { bytes_max: usize },
 }
 
 /// Kinds of unavailability. The messages are etcd's, because clients match on them.

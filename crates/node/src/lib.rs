@@ -7,7 +7,7 @@
 //! | `config` | Settings |
 //! | `error` | Errors |
 //! | `refusal` | Why a process may not start |
-//! | `admission` | Fair turns for writes |
+//! | `admission` | Fair turns for writes and for memory |
 //! | `host` | Tasks, clocks, randomness and shutdown signals |
 //! | `telemetry` | Metrics, traces, conditions and the bucket's health |
 //! | `watch` | The watch hub |
@@ -83,10 +83,10 @@ pub use lifecycle::stop::close::Exit;
 pub use membership::members::MemberInfo;
 pub use membership::operator::{ClusterView, LogEnd, NodeView, RecoveredView};
 pub use membership::recover::RecoveryPlan;
-pub use propose::WAITING_BYTES_MAX;
 pub use read::KEYS_PER_STEP;
 pub use read::budget::{Reservation, ResponseBudget};
 pub use read::pages::RangePages;
+pub use read::unloaded::{RangeRead, Unloaded};
 pub use status::snapshots::SnapshotSeen;
 pub use status::view::{BucketView, KnownBy, Progress, Restorable, StatusView};
 pub use status::{BucketTestError, NodeStatus, report, stats};

@@ -16,15 +16,13 @@ use crate::write::rules::confirmation_rule;
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
+use netsy_runtime::memory;
 use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Responses that may wait for a commit. Further writes are refused.
 const WAITING_RESPONSES_MAX: usize = 100_000;
-/// Bytes of client writes that may wait for a commit. They may take twice as much memory, because the value cache has
-/// its own copy. On a replica, the same limit applies to writes that are forwarded to the Primary.
-pub const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// R10: no write is acknowledged with less durability than a member has stated. A delegation needs an empty entry, which no
 /// client sees.
@@ -51,7 +49,15 @@ impl Proposer {
         metrics: Arc<Metrics>,
         txn_ops_max: usize,
     ) -> Self {
-        Self { driver, registry, log_thread, reader, metrics, txn_ops_max, gate: Gate::new(WAITING_BYTES_MAX) }
+        Self {
+            driver,
+            registry,
+            log_thread,
+            reader,
+            metrics,
+            txn_ops_max,
+            gate: Gate::new(memory::PENDING_WRITES.bytes()),
+        }
     }
 
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
@@ -162,7 +168,7 @@ impl Proposer {
         let Response { mut written, epoch } = match reply {
             Reply::Done(response) => response,
             // Boxed to keep this rare path out of every write's future.
-            Reply::Deferred(deferred) => Box::pin(self.send_again(primary, deferred)).await?,
+            Reply::Deferred(deferred) => Box::pin(self.send_again(primary, deferred, reservation.flow())).await?,
         };
 
         // The write is committed, so the error must not say that it was refused.
@@ -175,8 +181,13 @@ impl Proposer {
     }
 
     /// Reads from the disk what a proposal needs, and proposes it again, until its evaluation lacks nothing.
-    async fn send_again(&self, primary: &Primary, mut deferred: Box<Deferred>) -> Result<Response, NodeError> {
-        let mut reservation = Reservation::default();
+    async fn send_again(
+        &self,
+        primary: &Primary,
+        mut deferred: Box<Deferred>,
+        flow: Flow,
+    ) -> Result<Response, NodeError> {
+        let mut reservation = Reservation::of(flow);
         loop {
             let Deferred { mut proposal, mut permit, term, need } = *deferred;
             // Other writes must not wait for their turn behind the disk.
@@ -291,7 +302,7 @@ mod tests {
         written.abort();
         assert!(written.await.is_err(), "the client gave up");
         let left = gate.free_bytes();
-        assert!(left <= WAITING_BYTES_MAX as u64 - (1 << 20), "its write is there all the same");
+        assert!(left <= memory::PENDING_WRITES.bytes() as u64 - (1 << 20), "its write is there all the same");
         let others = gate.bypass(left - 1_000).expect("what was left");
         assert_eq!(node.write(put(1_000)).await, Err(Unavailable::TooManyRequests.into()));
         let delete = DeleteRangeRequest { key: vec![b'k'; 1_000].into(), ..DeleteRangeRequest::default() };
@@ -299,7 +310,7 @@ mod tests {
         assert_eq!(refused, Some(Err(Unavailable::TooManyRequests.into())), "a delete, too");
         drop((guard, others));
         node.write(put(1_000)).await.expect("the queue has space again");
-        assert_eq!(gate.free_bytes(), WAITING_BYTES_MAX as u64);
+        assert_eq!(gate.free_bytes(), memory::PENDING_WRITES.bytes() as u64);
         node.finish().await;
     }
 
@@ -317,7 +328,7 @@ mod tests {
         node.0.driver.depose(node.term());
         assert_eq!(written.await, Err(Unavailable::NotPrimary.into()));
         drop(flood);
-        assert_eq!(node.0.proposer.gate.free_bytes(), WAITING_BYTES_MAX as u64);
+        assert_eq!(node.0.proposer.gate.free_bytes(), memory::PENDING_WRITES.bytes() as u64);
         node.serving().await.expect("serves again");
         node.finish().await;
     }

@@ -3,7 +3,8 @@
 //! In production these functions call Tokio and the operating system. Under a [`simulation::Simulator`] a seed decides
 //! instead. `clippy.toml` keeps the simulated crates from going around this one.
 //!
-//! It also has the [throttling of background work](low_priority) and the [histograms](histogram) that several crates use.
+//! It also has the [throttling of background work](low_priority), the [shares of the memory limit](memory) and the
+//! [histograms](histogram) that several crates use.
 
 pub mod activity;
 mod clock;
@@ -13,6 +14,7 @@ pub mod inline;
 pub mod last_error;
 pub mod log_output;
 pub mod low_priority;
+pub mod memory;
 pub mod progress;
 pub mod serving;
 pub mod simulation;

@@ -11,6 +11,7 @@ use crate::transport::Routes;
 use crate::transport::connection::ConnectionLimits;
 use crate::transport::handshake::Handshake;
 use crate::transport::listener::Listening;
+use crate::transport::request_budget::RequestBudget;
 use netsy_net::{Address, Listeners};
 use netsy_node::Node;
 use netsy_node::open_files::ConnectionCaps;
@@ -108,7 +109,7 @@ impl Server {
             metrics: metrics.clone(),
             limits,
             gateway,
-            requests: Arc::default(),
+            requests: Arc::new(RequestBudget::for_messages(limits.message_bytes_max)),
         });
         let client_addr = clients.first_addr().unwrap_or(Address::UNIX);
         let health_addr = probes.first_addr();

@@ -49,7 +49,7 @@ async fn with_stored_values() -> Running {
 /// Waits for the slot of the one response that may exceed the pool.
 async fn take_overflow_slot(server: &Running) -> Reservation {
     let mut slot = Reservation::default();
-    let taken = tokio::time::timeout(PATIENCE, server.node.response_budget().resize(&mut slot, 1 << 30)).await;
+    let taken = tokio::time::timeout(PATIENCE, server.node.response_budget().resize(&mut slot, 200 * MIB)).await;
     taken.expect("the slot is released").unwrap();
     slot
 }

@@ -6,12 +6,14 @@ mod common;
 use bytes::{BufMut, Bytes, BytesMut};
 use common::{Running, all, key, put, start_with};
 use netsy_api::etcdserverpb::request_op::Request;
-use netsy_api::etcdserverpb::{RequestOp, TxnRequest};
+use netsy_api::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use netsy_node::NodeConfig;
 use netsy_server::ServerConfig;
 use peak_alloc::PeakAlloc;
 use prost::Message;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 /// Counts the bytes in use. Resident memory would add what the allocator keeps, which varies with the threads' timing.
 #[global_allocator]
@@ -38,7 +40,7 @@ fn list() -> Asked {
 
 /// Sends a request without reading the response body. Returns the status, if the headers had one.
 async fn request_unread(addr: std::net::SocketAddr, (method, message): Asked) -> (Option<String>, h2::RecvStream) {
-    let socket = tokio::net::TcpStream::connect(addr).await.unwrap();
+    let socket = TcpStream::connect(addr).await.unwrap();
     let (send, connection) = h2::client::handshake(socket).await.unwrap();
     tokio::spawn(async move {
         let _ = connection.await;
@@ -159,4 +161,58 @@ async fn long_lists_of_keys_that_nobody_reads_take_bounded_memory() {
     assert_eq!(kv.range(few).await.unwrap().into_inner().kvs.len(), 2);
     drop(held);
     assert_eq!(kv.range(all()).await.unwrap().into_inner().count as usize, TXNS * KEYS_PER_TXN + 1);
+}
+
+/// Watches all keys and their previous values over a WebSocket.
+async fn watch_over_websocket(running: &Running) -> BufReader<TcpStream> {
+    let mut socket = BufReader::new(TcpStream::connect(running.addr).await.unwrap());
+    let handshake = "GET /v3/watch HTTP/1.1\r\nHost: test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+                     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    socket.write_all(handshake.as_bytes()).await.unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(socket.read_line(&mut head).await.unwrap(), 0, "{head}");
+    }
+
+    let create = br#"{"create_request": {"key": "AA==", "range_end": "AA==", "prev_kv": true}}"#;
+    let header = [0x81, 0x80 | create.len() as u8, 0, 0, 0, 0];
+    socket.write_all(&[&header[..], &create[..]].concat()).await.unwrap();
+    let mut created = vec![0; frame_length(&mut socket).await];
+    socket.read_exact(&mut created).await.unwrap();
+    socket
+}
+
+/// Reads the header of an unfragmented text frame.
+async fn frame_length(socket: &mut BufReader<TcpStream>) -> usize {
+    assert_eq!(socket.read_u8().await.unwrap(), 0x81);
+    match socket.read_u8().await.unwrap() {
+        126 => socket.read_u16().await.unwrap().into(),
+        127 => socket.read_u64().await.unwrap() as usize,
+        short => short.into(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn websocket_watchers_share_a_large_event() {
+    const DELETED: usize = 8;
+    let _alone = ALONE.lock().await;
+    let running = start_with(|_, _| {}, ServerConfig::default()).await;
+    let mut kv = running.kv().await;
+    for n in 0..DELETED {
+        kv.put(put(&format!("k{n}"), vec![7; VALUE_BYTES])).await.unwrap();
+    }
+    let mut watchers = futures::future::join_all((0..CLIENTS).map(|_| watch_over_websocket(&running))).await;
+
+    let before = HEAP.current_usage();
+    HEAP.reset_peak_usage();
+    let delete = DeleteRangeRequest { key: all().key, range_end: all().range_end, ..DeleteRangeRequest::default() };
+    kv.delete_range(delete).await.unwrap();
+    let lengths = futures::future::join_all(watchers.iter_mut().map(frame_length)).await;
+    let most = HEAP.peak_usage().saturating_sub(before);
+    assert!(most < CLIENTS * DELETED * VALUE_BYTES / 2, "{} MiB for {CLIENTS} watchers", most >> 20);
+
+    let mut text = vec![0; lengths[0]];
+    watchers[0].read_exact(&mut text).await.unwrap();
+    let message: serde_json::Value = serde_json::from_slice(&text).unwrap();
+    assert_eq!(message["result"]["events"].as_array().map(Vec::len), Some(DELETED));
 }

@@ -3,8 +3,10 @@
 use crate::errors::status;
 use crate::status::{Code, Status};
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use netsy_api::fields::{field_len, put_length};
-use netsy_node::{NodeError, Reservation, ResponseBudget};
+use netsy_node::{Reservation, ResponseBudget};
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -30,13 +32,24 @@ pub enum Body {
     Pieces(Box<LongBody>),
 }
 
+/// The pieces of a message. An error means that the rest cannot be read, and the transport must abort the response.
+pub type Pieces = BoxStream<'static, Result<Bytes, Status>>;
+
 /// A long message and the resources that it keeps until it is sent.
 pub struct LongBody {
-    pub pieces: Box<dyn Iterator<Item = Bytes> + Send>,
+    pub pieces: Pieces,
     /// Total bytes of all pieces.
     pub length: usize,
     pub reservation: Reservation,
     slot: Option<OwnedSemaphorePermit>,
+}
+
+#[cfg(test)]
+impl LongBody {
+    /// The pieces of a message that is in memory.
+    pub(crate) fn ready_pieces(self) -> Vec<Bytes> {
+        futures::FutureExt::now_or_never(self.pieces.try_collect()).expect("in memory").expect("valid")
+    }
 }
 
 impl Body {
@@ -59,7 +72,12 @@ impl Body {
 
     /// A message of `length` bytes, prefix included, whose memory is covered by `reservation`.
     pub fn long(pieces: impl Iterator<Item = Bytes> + Send + 'static, length: usize, reservation: Reservation) -> Self {
-        Self::Pieces(Box::new(LongBody { pieces: Box::new(pieces), length, reservation, slot: None }))
+        Self::streamed(stream::iter(pieces).map(Ok).boxed(), length, reservation)
+    }
+
+    /// Like [`Self::long`], for pieces that may have to be read first.
+    pub fn streamed(pieces: Pieces, length: usize, reservation: Reservation) -> Self {
+        Self::Pieces(Box::new(LongBody { pieces, length, reservation, slot: None }))
     }
 
     /// The message's size, without its prefix.
@@ -80,15 +98,15 @@ impl Body {
     }
 
     /// Copies the message into one buffer, which takes over its reservation. Fails if there is no memory for the copy.
-    pub async fn into_contiguous(self, budget: &ResponseBudget) -> Result<Bytes, NodeError> {
-        let LongBody { pieces, length, mut reservation, .. } = match self {
+    pub async fn into_contiguous(self, budget: &ResponseBudget) -> Result<Bytes, Status> {
+        let LongBody { mut pieces, length, mut reservation, .. } = match self {
             Self::Whole(bytes) => return Ok(bytes),
             Self::Pieces(long) => *long,
         };
         let with_copy = reservation.bytes() + length;
-        budget.resize(&mut reservation, with_copy).await?;
+        budget.resize(&mut reservation, with_copy).await.map_err(status)?;
         let mut copy = BytesMut::with_capacity(length);
-        for piece in pieces {
+        while let Some(piece) = pieces.try_next().await? {
             let mebibytes = copy.len() >> 20;
             copy.extend_from_slice(&piece);
             // Tokio's budget would not do: the log thread, which has none, may be polling a forwarded request.
@@ -96,13 +114,13 @@ impl Body {
                 tokio::task::yield_now().await;
             }
         }
-        budget.resize(&mut reservation, length).await?;
+        budget.resize(&mut reservation, length).await.map_err(status)?;
         Ok(reservation.attach(copy.freeze()))
     }
 
     /// Decodes the message.
     pub async fn decode<M: Message + Default>(self, budget: &ResponseBudget) -> Result<M, Status> {
-        let bytes = self.into_contiguous(budget).await.map_err(status)?;
+        let bytes = self.into_contiguous(budget).await?;
         M::decode(bytes.slice(PREFIX_BYTES.min(bytes.len())..))
             .map_err(|error| Status::internal(format!("netsy: a response cannot be decoded: {error}")))
     }

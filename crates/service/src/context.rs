@@ -5,14 +5,19 @@ use bytes::Bytes;
 use netsy_api::ids::{Session, Term};
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
+use netsy_node::Reservation;
+use netsy_node::admission::Flow;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// What the requests of one client connection share.
 pub struct Connection {
+    /// Higher for later connections.
+    number: u64,
     /// The client's verified certificate.
     pub certificate: Option<Certificate>,
     /// A long read holds a permit until its response is sent, which bounds the connection's memory.
@@ -25,7 +30,9 @@ impl Connection {
 
     /// A connection on which nothing is in progress.
     pub fn new(certificate: Option<Certificate>) -> Arc<Self> {
-        Arc::new(Self { certificate, long_reads: Arc::new(Semaphore::new(Self::LONG_READS_MAX)) })
+        static OPENED: AtomicU64 = AtomicU64::new(0);
+        let number = OPENED.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Self { number, certificate, long_reads: Arc::new(Semaphore::new(Self::LONG_READS_MAX)) })
     }
 
     /// The caller of a request that has no token.
@@ -93,6 +100,16 @@ impl RequestContext {
             (_, _, Origin::Embedded) => Writer::Embedded,
             (_, _, Origin::Unknown) => Writer::Unknown,
         }
+    }
+
+    /// Whose turn the response takes if it has to wait for memory.
+    pub(crate) fn flow(&self) -> Flow {
+        Flow::of_connection(&self.writer(), self.connection.number)
+    }
+
+    /// An empty reservation for the response.
+    pub(crate) fn reservation(&self) -> Reservation {
+        Reservation::of(self.flow())
     }
 
     /// The context of a request that a stream or a lock makes now, for the same caller.

@@ -59,6 +59,7 @@ pub fn status(error: NodeError) -> Status {
         }
         NodeError::Unavailable(Unavailable::NotPrimary) => Status::new(Code::Unavailable, NOT_PRIMARY),
         NodeError::Unavailable(reason) => Status::new(Code::Unavailable, reason.to_string()),
+        NodeError::ResponseTooLarge { .. } => Status::new(Code::ResourceExhausted, error.to_string()),
         // Another node can serve the request, and clients retry only this code.
         NodeError::Database(_) => Status::new(Code::Unavailable, error.to_string()),
     }

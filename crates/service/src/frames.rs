@@ -152,7 +152,7 @@ mod tests {
             panic!("expected a short, a long and an empty message");
         };
         assert_eq!((&short[..], &empty[..]), (&[0, 0, 0, 0, 3, 7, 7, 7][..], &[0; PREFIX_BYTES][..]));
-        assert_eq!(long.pieces.last().map(|piece| piece.as_ptr()), Some(source.as_ptr()));
+        assert_eq!(long.ready_pieces().last().map(|piece| piece.as_ptr()), Some(source.as_ptr()));
         assert!(frames.is_empty());
     }
 

@@ -15,7 +15,7 @@ use crate::write_history::{self, WriteHistory};
 use bytes::Bytes;
 use netsy_net::tls::{EtcdTls, Expiry};
 use netsy_node::admission::Gate;
-use netsy_node::{Node, Reservation, trace};
+use netsy_node::{Node, trace};
 use prost::Message;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -105,7 +105,7 @@ impl Service {
             plain_clients_operate: options.plain_clients_operate,
             strict_reconfig_check: options.strict_reconfig_check,
             authenticator: Authenticator::new(options.auth),
-            forwarding: Gate::new(netsy_node::WAITING_BYTES_MAX),
+            forwarding: Gate::new(netsy_runtime::memory::PENDING_WRITES.bytes()),
             snapshots: Arc::new(Semaphore::new(crate::snapshot::CONCURRENT_MAX)),
             usage_scan: Semaphore::new(1),
             plans: PlanQueue::default(),
@@ -240,7 +240,7 @@ impl Service {
     /// Like [`budgeted`](Self::budgeted), for a response that is already encoded.
     pub(crate) async fn budgeted_frame(&self, cx: &RequestContext, bytes: Bytes) -> Result<Body, Status> {
         let length = bytes.len();
-        let mut reservation = Reservation::default();
+        let mut reservation = cx.reservation();
         let adopted = self.node.response_budget().adopt(&mut reservation, length);
         until(cx.deadline, timed_out, adopted).await?.map_err(errors::status)?;
         Ok(Body::long(std::iter::once(bytes), length, reservation))

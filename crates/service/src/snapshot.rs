@@ -167,7 +167,7 @@ mod tests {
             let Body::Pieces(long) = response(remaining_bytes, blob.clone(), "3.6.0") else { panic!("it was copied") };
             let expected = framed(&SnapshotResponse { header: None, remaining_bytes, blob, version: "3.6.0".into() });
             assert_eq!(long.length, expected.len());
-            assert!(long.pieces.flatten().eq(expected));
+            assert!(long.ready_pieces().concat() == expected);
         }
     }
 }

@@ -11,19 +11,18 @@ use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::control::placeholder::BackupState;
 use netsy_bucket::encryption::{KeyObject, KeyedBucket, key_id_of, manage};
 use netsy_bucket::log::{ObjectLog, Source};
-use netsy_bucket::read::{ReadError, get};
+use netsy_bucket::read::{ReadError, get, objects_parallel};
 use netsy_bucket::snapshot::{load_snapshot, read_snapshot_manifest};
 use netsy_bucket::verify::keyless::check_object;
 use netsy_objects::layout::KeyId;
 use netsy_objects::resolve::create_resolved;
 use netsy_objects::retry::{delete_all, list_all};
 use netsy_objects::{Bucket, layout};
+use netsy_runtime::memory;
 use std::collections::{HashMap, HashSet};
 use tokio::sync::Mutex;
 
-/// Objects in memory at a time.
-const COPIES_PARALLEL: usize = 8;
-/// The same for small objects, whose copies mostly wait for round trips.
+/// The most small objects in memory at a time. Their copies mostly wait for round trips.
 const SMALL_COPIES_PARALLEL: usize = 64;
 const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 
@@ -155,7 +154,7 @@ impl<'a> Copier<'a> {
         let (small, large): (Vec<&Source>, Vec<&Source>) =
             objects.iter().partition(|object| object.bytes() <= SMALL_OBJECT_BYTES);
         self.copy_small(small.into_iter().map(Source::key).collect::<Vec<_>>()).await?;
-        self.copy(large.into_iter().map(Source::key).collect(), COPIES_PARALLEL).await?;
+        self.copy(large.into_iter().map(Source::key).collect(), objects_parallel()).await?;
         state.log_bytes += objects.iter().map(Source::bytes).sum::<u64>();
         let mut pieces = self.target.read(objects);
         let mut end = None;
@@ -171,7 +170,7 @@ impl<'a> Copier<'a> {
     }
 
     pub(super) async fn copy_snapshot(&mut self, snapshot: &SnapshotManifest) -> Result<()> {
-        self.copy(snapshot.parts.iter().map(|part| part.key.clone()).collect(), COPIES_PARALLEL).await?;
+        self.copy(snapshot.parts.iter().map(|part| part.key.clone()).collect(), objects_parallel()).await?;
         load_snapshot(self.target.bucket().clone(), snapshot).try_for_each(async |_| Ok(())).await?;
         self.copy_small([layout::snapshot_manifest(snapshot.last_index)]).await?;
         read_snapshot_manifest(self.target.bucket(), self.target.cluster_id(), snapshot.last_index).await?;
@@ -179,7 +178,11 @@ impl<'a> Copier<'a> {
     }
 
     pub(super) async fn copy_small(&mut self, keys: impl IntoIterator<Item = String>) -> Result<()> {
-        self.copy(keys.into_iter().collect(), SMALL_COPIES_PARALLEL).await
+        self.copy(
+            keys.into_iter().collect(),
+            memory::READ_AHEAD.count(SMALL_OBJECT_BYTES as usize, SMALL_COPIES_PARALLEL),
+        )
+        .await
     }
 
     /// Skips objects that are present: reading back checks them too.

@@ -8,13 +8,11 @@ use futures::{StreamExt, stream};
 use netsy_api::ids::ChunkSeq;
 use netsy_bucket::control::placeholder::BackupState;
 use netsy_bucket::log::Source;
-use netsy_bucket::read::ReadError;
+use netsy_bucket::read::{ReadError, objects_parallel};
 use netsy_bucket::verify::keyless::check_object;
 use netsy_objects::Bucket;
 use netsy_objects::layout::{self, SnapshotKey};
 use std::collections::{BTreeMap, BTreeSet};
-
-const READS_PARALLEL: usize = 8;
 
 /// One share of a backup. The last object may exceed the bytes.
 const SHARE_BYTES: u64 = 64 << 20;
@@ -178,7 +176,7 @@ impl Run<'_, '_> {
 
         source.progress.begin("checking the backup");
         let check = |key: String| async move { (damage(&**backup.log.bucket(), &key).await, key) };
-        let mut checked = stream::iter(keys).map(check).buffered(READS_PARALLEL);
+        let mut checked = stream::iter(keys).map(check).buffered(objects_parallel());
         let mut damaged = vec![];
         while let Some((found, key)) = checked.next().await {
             // If the backup's copy is intact, it is the source's that differs.

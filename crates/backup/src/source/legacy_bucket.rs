@@ -12,11 +12,13 @@ use netsy_bucket::format::legacy_stream::LegacyReader;
 use netsy_bucket::read::{ReadError, get};
 use netsy_objects::retry::{list_all, retried};
 use netsy_objects::{Bucket, BucketError, layout};
+use netsy_runtime::memory;
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
 /// Chunks have a few MiB at most.
+const CHUNK_BYTES: usize = 4 << 20;
 const CHUNKS_PARALLEL: usize = 16;
 /// Go Netsy writes this key at revision 1, so that clients' revisions start at 2.
 const INTERNAL_KEY: &[u8] = b"_netsy";
@@ -60,7 +62,8 @@ impl LegacyBucket {
                     read_file(&key, Download { runtime: &runtime, body, piece: Bytes::new() }, &mut last, output)?;
                 }
                 let fetch = async |key: String| get(&*bucket, &key).await.map(|bytes| (key, bytes));
-                let mut chunks = stream::iter(chunks).map(fetch).buffered(CHUNKS_PARALLEL);
+                let parallel = memory::READ_AHEAD.count(CHUNK_BYTES, CHUNKS_PARALLEL);
+                let mut chunks = stream::iter(chunks).map(fetch).buffered(parallel);
                 while let Some((key, bytes)) = runtime.block_on(chunks.next()).transpose()? {
                     read_file(&key, bytes.reader(), &mut last, output)?;
                 }

@@ -175,7 +175,7 @@ impl Timeline {
                 match rows {
                     Ok(rows) => {
                         copy.see_rows(&rows);
-                        output.send(Batch::Rows(rows)).await?;
+                        output.send_rows(rows).await?;
                     }
                     Err(error) => return self.note(error).map(|_| None),
                 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use netsy_api::file::{ChunkInfo, Compression, FileFooter, FileHeader};
 use netsy_api::log::{Entry, Mutation, Row};
 use netsy_runtime::low_priority::{in_pieces, yield_point};
+use netsy_runtime::memory;
 use parking_lot::Mutex;
 use prost::Message;
 use std::cell::RefCell;
@@ -275,7 +276,7 @@ impl Drop for PooledBuffer {
         let mut body = std::mem::take(&mut self.body);
         body.clear();
         let mut idle = self.pool.0.lock();
-        if idle.len() < IDLE_BUFFERS_MAX {
+        if idle.len() < memory::READ_AHEAD.count(BUFFER_BYTES_MIN / 2, IDLE_BUFFERS_MAX) {
             idle.push(body);
         }
     }

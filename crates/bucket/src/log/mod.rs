@@ -7,7 +7,6 @@ use crate::encryption::{KeyedBucket, key_to_read, key_to_write};
 use crate::format::chunk::decode_chunk_with;
 use crate::format::encrypted::encrypt;
 use crate::format::{ChunkFile, ChunkMeta, EncodedFile, encode_chunk};
-use crate::log::reader::DECODED_BYTES_MAX;
 use crate::read::{ReadError, get, twice};
 use bytes::Bytes;
 use netsy_api::ids::ChunkSeq;
@@ -16,6 +15,7 @@ use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
 use netsy_objects::resolve::{Resolved, create_hedged};
 use netsy_objects::retry::list_all;
+use netsy_runtime::memory;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -181,12 +181,14 @@ struct Unresolved {
 impl ObjectLog {
     /// The log of `cluster_id`. Reading an object of another cluster is an error.
     pub fn new(bucket: KeyedBucket, cluster_id: &str) -> Self {
-        Self { bucket, cluster_id: cluster_id.into(), unresolved: Arc::default(), decoded_bytes_max: DECODED_BYTES_MAX }
+        let decoded_bytes_max = memory::READ_AHEAD.bytes() as u64;
+        Self { bucket, cluster_id: cluster_id.into(), unresolved: Arc::default(), decoded_bytes_max }
     }
 
-    /// Replaces [`DECODED_BYTES_MAX`] in later reads. Objects that are not decoded yet may take half as much again.
+    /// Lowers the limit on the memory of decoded objects that have not been dropped. A larger object is admitted alone.
+    /// Objects that are not decoded yet may take half as much again.
     pub fn limit_read_ahead(&mut self, decoded_bytes_max: u64) {
-        self.decoded_bytes_max = decoded_bytes_max;
+        self.decoded_bytes_max = self.decoded_bytes_max.min(decoded_bytes_max);
     }
 
     /// The bucket it is in.

@@ -24,8 +24,6 @@ use tokio::task::JoinError;
 pub const READ_PARALLEL: usize = 32;
 /// Limit on the stored bytes of objects that are fetched but not yet decoded. A larger object is admitted alone.
 pub const READ_BYTES_MAX: u64 = 64 << 20;
-/// Limit on the memory of decoded objects that have not been dropped, in bytes. A larger object is admitted alone.
-pub const DECODED_BYTES_MAX: u64 = 256 << 20;
 /// Objects whose decoded size exceeds this many bytes are decoded off the async threads.
 const DECODE_INLINE_BYTES: u64 = 128 << 10;
 

@@ -1,6 +1,6 @@
 //! Verifies a snapshot by reading it back, so that garbage collection may rely on it.
 
-use super::load::{Check, LOAD_BYTES_MAX, read_parts, read_snapshot_manifest};
+use super::load::{Check, load_bytes_max, read_parts, read_snapshot_manifest};
 use crate::control::manifest::SnapshotManifest;
 use crate::encryption::KeyedBucket;
 use crate::read::ReadError;
@@ -137,7 +137,7 @@ async fn check_parts(
         known.iter().flat_map(|known| &known.manifest.parts).map(|part| part.key.as_str()).collect();
     let unread = manifest.parts.iter().enumerate().filter(|(_, part)| !checked.contains(part.key.as_str()));
     let unread = unread.map(|(number, _)| number).collect();
-    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, check, LOAD_BYTES_MAX);
+    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, check, load_bytes_max());
     while let Some(part) = parts.next().await {
         part?;
     }

@@ -16,6 +16,7 @@ use netsy_objects::bucket::Bucket;
 use netsy_objects::layout::{self, SnapshotKey};
 use netsy_objects::retry::list_all;
 use netsy_runtime::low_priority::spawn_throttled;
+use netsy_runtime::memory;
 use std::sync::Arc;
 
 /// Parts fetched concurrently.
@@ -24,7 +25,12 @@ pub(crate) const PARTS_PARALLEL: usize = 8;
 const DECODED_AHEAD: usize = 2;
 /// Limit on the stored plus uncompressed bytes of parts that are fetched but not yet consumed. A larger part is
 /// admitted alone.
-pub(crate) const LOAD_BYTES_MAX: u64 = 128 << 20;
+const LOAD_BYTES_MAX: u64 = 128 << 20;
+
+/// [`LOAD_BYTES_MAX`], as far as the memory limit allows.
+pub(crate) fn load_bytes_max() -> u64 {
+    LOAD_BYTES_MAX.min(memory::READ_AHEAD.bytes() as u64)
+}
 
 /// The indexes of all snapshots that have a manifest, ascending. Some may not be loadable.
 pub async fn list_snapshots(bucket: &dyn Bucket) -> Result<Vec<LogIndex>, ReadError> {
@@ -94,7 +100,7 @@ pub fn load_snapshot(
     bucket: KeyedBucket,
     manifest: &SnapshotManifest,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
-    load_within(bucket, manifest, LOAD_BYTES_MAX)
+    load_within(bucket, manifest, load_bytes_max())
 }
 
 impl ObjectLog {
@@ -121,7 +127,7 @@ pub fn load_snapshot_backwards(
     manifest: Arc<SnapshotManifest>,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
     let parts = (0..manifest.parts.len()).rev().collect();
-    read_parts(bucket, manifest, parts, Check::Rows, LOAD_BYTES_MAX).map(|part| part.map(|part| part.rows)).boxed()
+    read_parts(bucket, manifest, parts, Check::Rows, load_bytes_max()).map(|part| part.map(|part| part.rows)).boxed()
 }
 
 /// How much of a part is verified against the manifest.

@@ -16,6 +16,7 @@ use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
 use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_runtime::low_priority::spawn_throttled;
+use netsy_runtime::memory;
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -51,8 +52,10 @@ pub struct SnapshotOptions {
 }
 
 impl Default for SnapshotOptions {
+    /// Fits the memory limit. A part can be four times the target, and at least two are uploaded at a time.
     fn default() -> Self {
-        Self { part_bytes_target: PART_BYTES_TARGET, parallel: 4 }
+        let part_bytes_target = PART_BYTES_TARGET.min(memory::OBJECT_WRITES.bytes() / 8);
+        Self { part_bytes_target, parallel: memory::OBJECT_WRITES.count(4 * part_bytes_target, 4) }
     }
 }
 

@@ -14,6 +14,7 @@ use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
 use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_runtime::low_priority::spawn_throttled;
+use netsy_runtime::memory;
 use std::collections::HashSet;
 
 /// How many objects may disappear during a merge before that is an error.
@@ -41,7 +42,7 @@ impl Default for MergePolicy {
             run_chunks_min: 64,
             run_chunks_max: 1024,
             run_bytes_max: 16 << 20,
-            unpacked_bytes_max: 128 << 20,
+            unpacked_bytes_max: memory::OBJECT_WRITES.bytes() as u64,
         }
     }
 }

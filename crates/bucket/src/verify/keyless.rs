@@ -8,7 +8,7 @@ use crate::encryption::{EncryptedSnapshotManifest, KeyObject, KeyedBucket, key_i
 use crate::format::LogPoint;
 use crate::format::file::verified_header;
 use crate::log::{LogListing, ObjectLog};
-use crate::read::{ReadError, get, twice};
+use crate::read::{ReadError, get, objects_parallel, twice};
 use crate::snapshot::check_part_sizes;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,8 +21,6 @@ use netsy_objects::retry::{list_all, retried};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
-
-const READS_PARALLEL: usize = 8;
 
 /// Returns the damage that it finds. `progress` gets the size of each object that was read.
 pub fn verify<'a>(
@@ -56,7 +54,7 @@ pub fn verify<'a>(
             needed.lock().extend(key_id_of(bytes));
         };
         let read = |key: String| async move { (twice(|| read_object(&**bucket, &key, observe)).await, key) };
-        let mut objects = stream::iter(names).map(read).buffered(READS_PARALLEL);
+        let mut objects = stream::iter(names).map(read).buffered(objects_parallel());
         let mut damage = vec![];
         let mut headers = HashMap::new();
         let mut newest = None;

@@ -11,7 +11,7 @@ use crate::format::LogPoint;
 use crate::log::{LogListing, ObjectLog};
 use crate::read::ReadError;
 use crate::snapshot::check::check_part_sizes;
-use crate::snapshot::load::{Check, LOAD_BYTES_MAX, read_parts, read_snapshot_manifest};
+use crate::snapshot::load::{Check, load_bytes_max, read_parts, read_snapshot_manifest};
 use crate::snapshot::restore::listed_after;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, Position};
@@ -191,7 +191,7 @@ impl Verifier {
             .take_while(|&n| budget.spend(all[n].bytes, &mut self.part_allowance))
             .collect();
         let fully_read = numbers.len() == all.len();
-        let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Sha256, LOAD_BYTES_MAX);
+        let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Sha256, load_bytes_max());
         while let Some(part) = parts.next().await {
             self.part_cursor = Some(part?.summary.last_position);
         }

@@ -1,6 +1,5 @@
 //! The cluster file (docs/reference/configuration.md): one JSONC file, the same on every node.
 
-mod cgroup;
 pub mod document;
 mod elections;
 pub mod encryption;
@@ -24,6 +23,7 @@ use netsy_bucket::control::durability::StatedDurability;
 use netsy_bucket::encryption::KeySettings;
 use netsy_node::{Elections, NodeSettings};
 use netsy_objects::BucketConfig;
+use netsy_runtime::memory;
 use reader::Reader;
 use serde_json::Value;
 use std::fmt;
@@ -238,8 +238,8 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
 fn read_cache_bytes_max(r: &mut Reader<'_>) -> usize {
     const KEY: &str = "limits.cache_bytes_max";
     const BYTES_MAX: u64 = 1 << 40;
-    let limit = cgroup::memory_limit();
-    let bytes = r.bytes(KEY, limit.map_or(64 << 20, |limit| (limit / 8).min(BYTES_MAX)));
+    let limit = memory::limit();
+    let bytes = r.bytes(KEY, limit.map_or(64 << 20, |_| (memory::VALUE_CACHE.bytes() as u64).min(BYTES_MAX)));
     if bytes > BYTES_MAX {
         r.refuse(KEY, "must be at most 1 TiB");
     } else if let Some(limit) = limit.filter(|limit| bytes > limit / 2) {

@@ -9,15 +9,13 @@ use super::nonce;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_bucket::control::import::Archive;
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
+use netsy_bucket::read::objects_parallel;
 use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_objects::retry::{delete_all, list_all, retried};
 use netsy_objects::{Bucket, Version, layout};
 use netsy_runtime::hold;
 use netsy_runtime::progress::Progress;
 use std::sync::Arc;
-
-/// Objects in memory at a time.
-const COPIES_PARALLEL: usize = 8;
 
 /// Saves the manifest, which had `version` when the cluster was found stopped, and replaces it with a placeholder. From then
 /// on no node starts on the prefix.
@@ -54,7 +52,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
         hold::point("import.claimed").await;
         progress.begin("copying the earlier cluster");
         let mut copies =
-            stream::iter(&objects).map(|key| copy(&**bucket, &prefix, key)).buffer_unordered(COPIES_PARALLEL);
+            stream::iter(&objects).map(|key| copy(&**bucket, &prefix, key)).buffer_unordered(objects_parallel());
         while let Some(bytes) = copies.try_next().await? {
             progress.add(bytes);
         }

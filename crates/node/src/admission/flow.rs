@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hasher};
 
 /// A client and a key prefix. A client is a user, or else a certificate's name, or else an address, so opening more
 /// connections gains nothing. Kubernetes has one certificate for everything, so only the prefix separates its Leases from its
-/// ConfigMaps. Clients choose both, so they are hashed to a fixed size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// ConfigMaps. Clients choose both, so they are hashed to a fixed size. The default is the flow of the node's own requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
     pub(super) client: u64,
     pub(super) prefix: u64,
@@ -19,6 +19,11 @@ impl Flow {
     pub fn of(client: &Writer, key: &[u8]) -> Self {
         let end = (1..key.len()).filter(|&at| key[at] == b'/').take(2).last().unwrap_or(0);
         Self { client: hash(&client.encode()), prefix: hash(&key[..end]) }
+    }
+
+    /// The flow of a response. A connection stalls as a whole, so it takes the place of the prefix.
+    pub fn of_connection(client: &Writer, connection: u64) -> Self {
+        Self { client: hash(&client.encode()), prefix: connection }
     }
 
     /// A transaction belongs to the flow of its first write.

@@ -3,14 +3,18 @@
 //! A write passes at once while the window has space. Otherwise it waits for the turn of its [`Flow`]. Only writes that are
 //! in progress together can pass each other, which etcd allows too, and those of one flow are admitted in order. Nothing is
 //! reordered after the gate.
+//!
+//! Responses wait for their memory in the same kind of queue.
 
 mod flow;
 mod queue;
+mod semaphore;
 #[cfg(test)]
 mod tests;
 mod window;
 
 pub use flow::Flow;
+pub(crate) use semaphore::{FairSemaphore, Units};
 
 use crate::error::Unavailable;
 use parking_lot::Mutex;

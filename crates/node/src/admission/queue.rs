@@ -1,4 +1,5 @@
 //! The writes that wait for the window, in fair order: first among clients, then among the prefixes of one client.
+//! Responses that wait for memory use it too, with connections in the place of prefixes.
 //!
 //! Both levels use self-clocked fair queuing (Golestani, 1994). A member's turn is the turn that was served last plus the
 //! cost of its write. Busy members thus get equal bytes, and a small write of an idle one passes their backlog.
@@ -105,10 +106,15 @@ impl<T> Client<T> {
         self.arrivals.insert(ticket, (prefix, self.served + DELAY_FACTOR_MAX * self.bytes));
     }
 
+    /// The prefix of the next write.
+    fn next_prefix(&self) -> Option<u64> {
+        let (_, &(oldest, due)) = self.arrivals.first_key_value()?;
+        if due <= self.served { Some(oldest) } else { self.prefixes.first() }
+    }
+
     /// Ends the turn of the next write, and returns its prefix, ticket number and cost.
     fn serve(&mut self) -> Option<(u64, u64, u64)> {
-        let (_, &(oldest, due)) = self.arrivals.first_key_value()?;
-        let prefix = if due <= self.served { oldest } else { self.prefixes.first()? };
+        let prefix = self.next_prefix()?;
         let (&ticket, &(cost, _)) = self.prefixes.get(prefix)?.writes.first_key_value()?;
         self.prefixes.served(prefix, cost);
         self.served += cost;
@@ -154,6 +160,13 @@ impl<T> FairQueue<T> {
         client.push(flow.prefix, self.tickets, cost, write);
         self.by_bytes.insert((client.bytes, flow.client));
         self.tickets
+    }
+
+    /// The write whose turn it is.
+    pub(super) fn peek(&self) -> Option<&T> {
+        let client = self.clients.get(self.clients.first()?)?;
+        let backlog = client.prefixes.get(client.next_prefix()?)?;
+        backlog.writes.values().next().map(|(_, write)| write)
     }
 
     /// Takes the write whose turn it is, with its cost.

@@ -1,11 +1,13 @@
 //! Reads and writes.
 
+use crate::admission::Flow;
 use crate::api::Node;
 use crate::error::NodeError;
 use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::catch_up::{self, requested_by_txn, requested_revision};
 use crate::read::linearized;
 use crate::read::pages::RangePages;
+use crate::read::unloaded::RangeRead;
 use crate::telemetry::trace;
 use crate::write::proposal::{Change, Proposal, Written};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
@@ -81,7 +83,7 @@ impl Node {
 
     /// Reads a range with all its values. The read is linearizable unless the request is serializable.
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
-        Ok(self.range_reserved(request, request.serializable).await?.0)
+        Ok(self.range_reserved(request, request.serializable, Flow::default()).await?.loaded()?.0)
     }
 
     /// A range, and the reservation to keep until it is sent. `serializable` overrides the request's flag.
@@ -89,15 +91,16 @@ impl Node {
         &self,
         request: &RangeRequest,
         serializable: bool,
-    ) -> Result<(RangeResult, Reservation), NodeError> {
+        flow: Flow,
+    ) -> Result<RangeRead, NodeError> {
         self.catch_up_to(requested_revision(request)).await;
-        linearized(&self.0.driver, serializable, || self.0.reader.range(request)).await
+        linearized(&self.0.driver, serializable, || self.0.reader.range(request, flow)).await
     }
 
     /// Reads a range from this node's applied state. After [`read_index`](Self::read_index) it is also linearizable,
     /// however long it takes: no leadership confirmation has to stay valid until it ends.
     pub async fn range_applied(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
-        Ok(self.0.reader.range(request).await?.0)
+        Ok(self.0.reader.range(request, Flow::default()).await?.loaded()?.0)
     }
 
     /// Reads a range in pages of one revision. The first step is linearizable unless the request is serializable.
@@ -109,7 +112,7 @@ impl Node {
 
     /// A transaction that only reads ([`netsy_mvcc::is_read_only`]), and the revision it read at.
     pub async fn read_txn(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
-        Ok(self.read_txn_reserved(request, netsy_mvcc::all_serializable(request)).await?.0)
+        Ok(self.read_txn_reserved(request, netsy_mvcc::all_serializable(request), Flow::default()).await?.0)
     }
 
     /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's
@@ -118,9 +121,10 @@ impl Node {
         &self,
         request: &TxnRequest,
         serializable: bool,
+        flow: Flow,
     ) -> Result<((TxnResult, Revision), Reservation), NodeError> {
         self.catch_up_to(requested_by_txn(request)).await;
-        linearized(&self.0.driver, serializable, || self.0.reader.txn(request)).await
+        linearized(&self.0.driver, serializable, || self.0.reader.txn(request, flow)).await
     }
 
     /// Waits briefly for a revision that a serializable read names, unless it is applied.

@@ -9,6 +9,7 @@ use crate::apply::{AppliedState, rules};
 use crate::error::StartError;
 use crate::host::observation::Observation;
 use netsy_runtime::Signal;
+use netsy_runtime::memory;
 use netsy_runtime::simulation::{self, Point, Work, limit, observe};
 
 use crate::host::failpoint;
@@ -24,8 +25,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Bytes of keys and values kept in memory until they are applied; the rest is read back.
-const PENDING_BYTES_MAX: usize = 64 << 20;
 /// Entries applied before the store's lock is released for readers.
 const LOCKED_ENTRIES_MAX: usize = 64;
 /// Bytes of entries read back from the database at a time.
@@ -113,7 +112,7 @@ impl Applier {
             queue.bytes += entry_cost(entry);
             queue.pending.push_back(entry.clone());
         }
-        while queue.bytes > limit(PENDING_BYTES_MAX, 512) && queue.pending.len() > 1 {
+        while queue.bytes > limit(memory::LOG_TAIL.bytes(), 512) && queue.pending.len() > 1 {
             queue.pop_front();
         }
     }

@@ -5,27 +5,28 @@
 //!
 //! - the shared pool;
 //! - a reserve for short responses, such as those of gets and most writes, so that lists cannot block them;
-//! - the overflow slot, which lets one response at a time grow without limit. It admits responses larger than the pool,
-//!   and prevents deadlock among responses that each hold part of the pool and need more.
+//! - the overflow slot, which lets one response at a time grow as far as the memory limit allows. It admits responses
+//!   larger than the pool, and prevents deadlock among responses that each hold part of the pool and need more.
 //!
 //! A read does not know its size in advance, so it starts in the shared pool. If that is exhausted, a scan continues
 //! in the reserve [provisionally](ResponseBudget::try_provisionally), and stored values are measured before they are
 //! loaded. Either way, a list does not occupy the reserve while it waits.
 //!
-//! Requests wait for memory in the order of their arrival. While one waits the budget is
+//! Requests that wait for memory take fair turns by client, and then by connection. While one waits the budget is
 //! [contended](ResponseBudget::contended), and the server drops responses that their clients are not reading, so the
 //! queue keeps moving.
 
+use crate::admission::{FairSemaphore, Flow, Units};
 use crate::error::{NodeError, Unavailable};
 use bytes::Bytes;
+use netsy_runtime::memory;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The shared pool is as large as the value cache, and at least this large.
-pub(crate) const POOL_BYTES_MIN: usize = 256 << 20;
-const RESERVE_BYTES: usize = 64 << 20;
+/// As far as the memory limit allows, the shared pool is as large as the value cache, and at least this large.
+const POOL_BYTES_MIN: usize = 256 << 20;
 /// Responses known to be at most this long use the reserve.
 pub const SHORT_BYTES_MAX: usize = 4 << 20;
 /// Responses up to this size never wait. They are counted only if they stall.
@@ -37,14 +38,36 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 /// The memory that all responses of a node may use together.
 #[derive(Debug)]
 pub struct ResponseBudget {
-    pool_bytes: usize,
-    shared: Arc<Semaphore>,
-    reserve: Arc<Semaphore>,
-    overflow: Arc<Semaphore>,
+    sizes: BudgetSizes,
+    shared: Arc<FairSemaphore>,
+    reserve: Arc<FairSemaphore>,
+    overflow: Arc<FairSemaphore>,
     /// Bounds the responses that already exist while they wait; see [`Self::adopt`].
-    backlog: Semaphore,
+    backlog: Arc<FairSemaphore>,
     waiters: watch::Sender<usize>,
     wait_max: Duration,
+}
+
+/// The sizes of a budget's parts, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BudgetSizes {
+    pool: usize,
+    reserve: usize,
+    backlog: usize,
+    overflow: usize,
+}
+
+impl BudgetSizes {
+    /// The sizes for this process's memory limit.
+    pub(crate) fn beside_cache(cache_bytes: usize) -> Self {
+        let pool = cache_bytes.max(POOL_BYTES_MIN).min(memory::RESPONSE_POOL.bytes());
+        Self {
+            pool,
+            reserve: memory::RESPONSE_RESERVE.bytes(),
+            backlog: pool.min(memory::RESPONSE_BACKLOG.bytes()),
+            overflow: memory::LARGEST_RESPONSE.bytes(),
+        }
+    }
 }
 
 /// Where a reservation takes additional memory from.
@@ -60,10 +83,12 @@ impl Pool {
     }
 }
 
-/// One response's share of the budget, released on drop. The default is empty.
+/// One response's share of the budget, released on drop. The default is empty, and belongs to the node itself.
 #[derive(Debug, Default)]
 pub struct Reservation {
     bytes: usize,
+    /// Whose turn it waits for.
+    flow: Flow,
     /// Boxed because most responses are exempt, and every request's future contains a reservation.
     permits: Option<Box<Permits>>,
 }
@@ -71,29 +96,27 @@ pub struct Reservation {
 #[derive(Debug, Default)]
 struct Permits {
     /// Indexed by [`Pool`].
-    pools: [Option<OwnedSemaphorePermit>; 2],
-    overflow: Option<OwnedSemaphorePermit>,
+    pools: [Option<Units>; 2],
+    overflow: Option<Units>,
     waited: Duration,
     is_provisional: bool,
 }
 
 impl ResponseBudget {
-    pub(crate) fn new(pool_bytes: usize) -> Self {
-        // Semaphores hand out permits in `u32` counts.
-        let pool_bytes = pool_bytes.min(u32::MAX as usize).min(Semaphore::MAX_PERMITS);
+    pub(crate) fn new(sizes: BudgetSizes) -> Self {
         Self {
-            pool_bytes,
-            shared: Arc::new(Semaphore::new(pool_bytes)),
-            reserve: Arc::new(Semaphore::new(RESERVE_BYTES)),
-            overflow: Arc::new(Semaphore::new(1)),
-            backlog: Semaphore::new(pool_bytes),
+            sizes,
+            shared: FairSemaphore::new(sizes.pool),
+            reserve: FairSemaphore::new(sizes.reserve),
+            overflow: FairSemaphore::new(1),
+            backlog: FairSemaphore::new(sizes.backlog),
             waiters: watch::Sender::new(0),
             wait_max: WAIT_MAX,
         }
     }
 
     /// Grows or shrinks a reservation to its final size. Fails with [`Unavailable::TooManyRequests`] if no memory
-    /// becomes available in time.
+    /// becomes available in time, and with [`NodeError::ResponseTooLarge`] if the memory limit rules out that size.
     pub async fn resize(&self, reservation: &mut Reservation, bytes: usize) -> Result<(), NodeError> {
         self.resize_in(Pool::for_final_size(bytes), reservation, bytes).await
     }
@@ -111,13 +134,13 @@ impl ResponseBudget {
     }
 
     /// Like [`Self::resize`] for memory that is already allocated, such as a response received from the Primary.
-    /// Waiting would not bound such memory, so this fails at once if a pool's worth of it is waiting already.
+    /// Waiting would not bound such memory, so this fails at once if the backlog of such responses is full.
     pub async fn adopt(&self, reservation: &mut Reservation, bytes: usize) -> Result<(), NodeError> {
         if self.try_resize(Pool::for_final_size(bytes), reservation, bytes) {
             return Ok(());
         }
-        let queued = self.backlog.try_acquire_many(bytes.min(self.pool_bytes) as u32);
-        let _queued = queued.map_err(|_| Unavailable::TooManyRequests)?;
+        let queued = self.backlog.try_acquire(bytes.min(self.sizes.backlog));
+        let _queued = queued.ok_or(Unavailable::TooManyRequests)?;
         Box::pin(self.wait(Pool::for_final_size(bytes), reservation, bytes)).await
     }
 
@@ -145,21 +168,25 @@ impl ResponseBudget {
 
     pub(crate) fn try_resize(&self, pool: Pool, reservation: &mut Reservation, bytes: usize) -> bool {
         if bytes <= EXEMPT_BYTES_MAX {
-            *reservation = Reservation { bytes, permits: None };
+            *reservation = Reservation { bytes, flow: reservation.flow, permits: None };
             return true;
         }
         self.try_acquire(pool, reservation, bytes)
     }
 
     fn try_acquire(&self, pool: Pool, reservation: &mut Reservation, bytes: usize) -> bool {
+        if bytes > self.sizes.overflow {
+            return false;
+        }
+
         let permits = reservation.permits.get_or_insert_default();
         if permits.overflow.is_some() || bytes <= permits.bytes() {
             permits.shrink_to(bytes);
         } else if self.fits_pool(bytes)
-            && let Ok(permit) = self.semaphore(pool).try_acquire_many_owned((bytes - permits.bytes()) as u32)
+            && let Some(permit) = self.semaphore(pool).try_acquire(bytes - permits.bytes())
         {
             permits.add(pool, permit);
-        } else if let Ok(slot) = self.overflow.clone().try_acquire_owned() {
+        } else if let Some(slot) = self.overflow.try_acquire(1) {
             permits.move_to_overflow(slot);
         } else {
             return false;
@@ -169,16 +196,22 @@ impl ResponseBudget {
     }
 
     async fn wait(&self, pool: Pool, reservation: &mut Reservation, bytes: usize) -> Result<(), NodeError> {
+        if bytes > self.sizes.overflow {
+            return Err(NodeError::ResponseTooLarge { bytes_max: self.sizes.overflow });
+        }
+
+        let flow = reservation.flow;
         let permits = reservation.permits.get_or_insert_default();
-        let missing = u32::try_from(bytes - permits.bytes()).unwrap_or(u32::MAX);
+        let missing = bytes - permits.bytes();
+        let may_use_pool = self.fits_pool(bytes) && missing <= self.capacity(pool);
         let _waiter = Waiter::new(&self.waiters);
         let started = Instant::now();
         tokio::select! {
             biased;
-            Ok(permit) = self.semaphore(pool).acquire_many_owned(missing), if self.fits_pool(bytes) => {
+            Some(permit) = self.semaphore(pool).acquire(flow, missing, missing), if may_use_pool => {
                 permits.add(pool, permit);
             }
-            Ok(slot) = self.overflow.clone().acquire_owned() => permits.move_to_overflow(slot),
+            Some(slot) = self.overflow.acquire(flow, 1, bytes) => permits.move_to_overflow(slot),
             () = tokio::time::sleep(self.wait_max.saturating_sub(permits.waited)) => {
                 return Err(Unavailable::TooManyRequests.into());
             }
@@ -190,23 +223,30 @@ impl ResponseBudget {
 
     /// A larger response needs the overflow slot, which leaves the pool to others.
     fn fits_pool(&self, bytes: usize) -> bool {
-        bytes <= self.pool_bytes / 2
+        bytes <= self.sizes.pool / 2
     }
 
-    fn semaphore(&self, pool: Pool) -> Arc<Semaphore> {
+    fn capacity(&self, pool: Pool) -> usize {
         match pool {
-            Pool::Shared => self.shared.clone(),
-            Pool::Reserve => self.reserve.clone(),
+            Pool::Shared => self.sizes.pool,
+            Pool::Reserve => self.sizes.reserve,
+        }
+    }
+
+    fn semaphore(&self, pool: Pool) -> &Arc<FairSemaphore> {
+        match pool {
+            Pool::Shared => &self.shared,
+            Pool::Reserve => &self.reserve,
         }
     }
 }
 
 impl Permits {
     fn bytes(&self) -> usize {
-        self.pools.iter().flatten().map(OwnedSemaphorePermit::num_permits).sum()
+        self.pools.iter().flatten().map(Units::count).sum()
     }
 
-    fn add(&mut self, pool: Pool, permit: OwnedSemaphorePermit) {
+    fn add(&mut self, pool: Pool, permit: Units) {
         match &mut self.pools[pool as usize] {
             Some(existing) => existing.merge(permit),
             empty => *empty = Some(permit),
@@ -215,18 +255,32 @@ impl Permits {
 
     fn shrink_to(&mut self, mut bytes: usize) {
         for permit in self.pools.iter_mut().flatten() {
-            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
-            bytes -= permit.num_permits();
+            permit.shrink_to(bytes);
+            bytes -= permit.count();
         }
     }
 
-    fn move_to_overflow(&mut self, slot: OwnedSemaphorePermit) {
+    fn move_to_overflow(&mut self, slot: Units) {
         self.overflow = Some(slot);
         self.pools = [None, None];
     }
 }
 
 impl Reservation {
+    /// An empty reservation for a response to `flow`.
+    pub fn of(flow: Flow) -> Self {
+        Self { flow, ..Self::default() }
+    }
+
+    pub(crate) fn flow(&self) -> Flow {
+        self.flow
+    }
+
+    /// Moves the memory out, and leaves an empty reservation of the same flow.
+    pub fn take(&mut self) -> Self {
+        std::mem::replace(self, Self::of(self.flow))
+    }
+
     /// The reserved size.
     pub fn bytes(&self) -> usize {
         self.bytes

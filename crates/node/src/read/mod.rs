@@ -8,8 +8,10 @@ pub(crate) mod pages;
 pub(crate) mod retry;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unloaded;
 mod values;
 
+use crate::admission::Flow;
 use crate::apply::AppliedState;
 use crate::apply::fetched::{Fetched, Lookup};
 use crate::apply::history::stored_at;
@@ -21,6 +23,7 @@ use crate::error::{NodeError, Unavailable};
 use crate::log::LocalLog;
 use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::retry::ReadFailure;
+use crate::read::unloaded::RangeRead;
 use budget::{EXEMPT_BYTES_MAX, SHORT_BYTES_MAX};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
@@ -71,10 +74,14 @@ fn keys_per_step() -> usize {
 }
 
 impl Reader {
-    pub(crate) async fn txn(&self, request: &TxnRequest) -> Result<((TxnResult, Revision), Reservation), NodeError> {
+    pub(crate) async fn txn(
+        &self,
+        request: &TxnRequest,
+        flow: Flow,
+    ) -> Result<((TxnResult, Revision), Reservation), NodeError> {
         let mut may_be_short = true;
         loop {
-            let mut reservation = Reservation::default();
+            let mut reservation = Reservation::of(flow);
             match self.read_txn_once(request, may_be_short, &mut reservation).await {
                 Ok(result) => return Ok((result, reservation)),
                 Err(ReadFailure::Outgrown) => may_be_short = false,
@@ -89,7 +96,7 @@ impl Reader {
         may_be_short: bool,
         reservation: &mut Reservation,
     ) -> Result<(TxnResult, Revision), ReadFailure> {
-        let (mut reader, mut done, epoch) = self.txn_begin(request).await?;
+        let (mut reader, mut done, epoch) = self.txn_begin(request, reservation.flow()).await?;
         loop {
             self.reserve_keys(may_be_short, reservation, reader.needed_bytes()).await?;
             if done {
@@ -120,9 +127,9 @@ impl Reader {
     }
 
     /// Evaluates the compares and runs the first step. The flag tells whether that step has completed the scan.
-    async fn txn_begin(&self, request: &TxnRequest) -> Result<(TxnReader, bool, ReadEpoch), ReadFailure> {
+    async fn txn_begin(&self, request: &TxnRequest, flow: Flow) -> Result<(TxnReader, bool, ReadEpoch), ReadFailure> {
         let mut fetched = Fetched::new();
-        let mut reservation = Reservation::default();
+        let mut reservation = Reservation::of(flow);
         loop {
             let (missed, epoch) = {
                 let store = self.state.store.read();
@@ -142,12 +149,11 @@ impl Reader {
         }
     }
 
-    pub(crate) async fn range(&self, request: &RangeRequest) -> Result<(RangeResult, Reservation), NodeError> {
+    pub(crate) async fn range(&self, request: &RangeRequest, flow: Flow) -> Result<RangeRead, NodeError> {
         let mut may_be_short = true;
         loop {
-            let mut reservation = Reservation::default();
-            match self.range_once(request, may_be_short, &mut reservation).await {
-                Ok(result) => return Ok((result, reservation)),
+            match self.range_once(request, may_be_short, Reservation::of(flow)).await {
+                Ok(read) => return Ok(read),
                 Err(ReadFailure::Outgrown) => may_be_short = false,
                 Err(failure) => self.may_read_again(failure).await?,
             }
@@ -158,20 +164,17 @@ impl Reader {
         &self,
         request: &RangeRequest,
         may_be_short: bool,
-        reservation: &mut Reservation,
-    ) -> Result<RangeResult, ReadFailure> {
+        mut reservation: Reservation,
+    ) -> Result<RangeRead, ReadFailure> {
         let (mut reader, epoch) = match self.range_begin(request)? {
-            FirstStep::Done(result) => return Ok(result),
-            FirstStep::Unresolved(mut result, epoch) => {
-                self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
-                return Ok(result);
-            }
+            FirstStep::Done(result) => return Ok(RangeRead { result, reservation, unloaded: None }),
+            FirstStep::Unresolved(result, epoch) => return self.fill_range(result, &epoch, reservation).await,
             FirstStep::More(reader, epoch) => (*reader, epoch),
         };
 
         let mut steps = 1;
         while !self.step(&epoch, |store| reader.step(store, keys_per_step()))? {
-            self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
+            self.reserve_keys(may_be_short, &mut reservation, reader.own_bytes()).await?;
             std::thread::yield_now();
             simulation::delay(Work::Preemption).await;
             steps += 1;
@@ -179,24 +182,26 @@ impl Reader {
                 tokio::task::yield_now().await;
             }
         }
-        self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
+        self.reserve_keys(may_be_short, &mut reservation, reader.own_bytes()).await?;
 
         let wanted = reader.wanted();
         if !wanted.is_empty() {
-            let values = self.values(wanted, SHORT_BYTES_MAX, &epoch, reservation).await?;
+            let values = self.values(wanted, SHORT_BYTES_MAX, &epoch, &mut reservation).await?;
             reader.fill(values);
         }
 
         let has_stored = reader.has_stored();
-        let mut result = reader.finish();
-        if has_stored {
-            self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
-        }
+        let result = reader.finish();
+        let read = if has_stored {
+            self.fill_range(result, &epoch, reservation).await?
+        } else {
+            RangeRead { result, reservation, unloaded: None }
+        };
 
-        if reservation.is_provisional() {
-            memory::check_short(result.kvs.iter().map(memory::response_bytes).sum())?;
+        if read.reservation.is_provisional() {
+            memory::check_short(read.result.kvs.iter().map(memory::response_bytes).sum())?;
         }
-        Ok(result)
+        Ok(read)
     }
 
     /// Runs the next step of a read. Fails if the state of `epoch` was replaced.

@@ -23,7 +23,7 @@ const LANES_MAX: usize = 4;
 /// Fewer values are not worth another thread.
 const LANE_VALUES_MIN: usize = 256;
 /// Bytes of values reserved and then read from disk at a time, in each lane.
-const READ_BYTES: usize = 1 << 20;
+pub(super) const READ_BYTES: usize = 1 << 20;
 /// Bytes that one response adds to the value cache. Each value takes the state's write lock and is copied.
 const CACHED_BYTES_MAX: usize = 4 << 20;
 /// Allocation overhead of one value.
@@ -224,9 +224,11 @@ impl Reader {
         outcome_refs(outcome, &mut stored);
         self.fill(stored, &epoch, reservation).await.map_err(|failure| match failure {
             // The write is committed, so the error must not say that it was refused.
-            ReadFailure::Failed(NodeError::Unavailable(Unavailable::TooManyRequests) | NodeError::Database(_)) => {
-                Unavailable::TimedOut.into()
-            }
+            ReadFailure::Failed(
+                NodeError::Unavailable(Unavailable::TooManyRequests)
+                | NodeError::Database(_)
+                | NodeError::ResponseTooLarge { .. },
+            ) => Unavailable::TimedOut.into(),
             // This node is no longer Primary, and the write's result cannot be read again.
             ReadFailure::RowMissing { state, .. } if self.state.store.is_replaced(state) => {
                 Unavailable::TimedOut.into()

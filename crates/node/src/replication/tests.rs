@@ -2,7 +2,7 @@ use super::wire;
 use crate::api::Node;
 use crate::lifecycle::peers::handler::PeerHandler;
 use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};
-use crate::write::window::{LARGE_BYTES, WINDOW_BYTES_MAX};
+use crate::write::window::LARGE_BYTES;
 use futures::FutureExt;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
@@ -31,7 +31,7 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
     }
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     assert_eq!((b.revision(), chunks(&b)), (a.revision(), 0), "it was streamed");
-    for number in 0..=WINDOW_BYTES_MAX / value.len() {
+    for number in 0..=netsy_runtime::memory::LOG_TAIL.bytes() / value.len() {
         a.write(put(format!("much-{number}"))).await.expect("a write");
     }
     a.0.local.watch_uploaded().wait_for(|end| end.last_index >= a.0.state.applied_index()).await.expect("uploaded");

@@ -10,13 +10,16 @@ use netsy_localdb as localdb;
 use netsy_protocol::command::{LocalOp, Note};
 use netsy_protocol::delegation::NoOp;
 use netsy_protocol::event::LocalSeq;
+use netsy_runtime::memory;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// Bytes of entries that may be queued before producers have to wait.
-const QUEUE_BYTES_MAX: usize = 32 << 20;
+fn queue_bytes_max() -> usize {
+    memory::LOG_TAIL.bytes() / 2
+}
 
 /// The data that accompanies an engine event.
 #[derive(Default)]
@@ -169,12 +172,12 @@ impl OpQueue {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.state.lock().bytes >= QUEUE_BYTES_MAX
+        self.state.lock().bytes >= queue_bytes_max()
     }
 
     /// Whether the disk does not keep up. A full queue falls below its limit with each batch, so this is a lower mark.
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.state.lock().bytes >= QUEUE_BYTES_MAX / 4 * 3
+        self.state.lock().bytes >= queue_bytes_max() / 4 * 3
     }
 
     /// Waits until the queue has space for more entries.

@@ -4,6 +4,7 @@ use crate::host::clock::unix_millis;
 use crate::log::entries::entry_cost;
 use netsy_api::ids::{LogIndex, Position, UnixMillis};
 use netsy_api::log::Entry;
+use netsy_runtime::memory;
 use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -13,8 +14,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Bytes of keys and values kept in memory for the uploader; the rest is read back from the local database.
-const BUFFER_BYTES_MAX: usize = 64 << 20;
 /// Bytes of keys and values in one chunk, unless one entry alone is larger.
 pub(crate) const CHUNK_BYTES_MAX: usize = 16 << 20;
 /// Pause while a chunk is due, but its first entry may not be uploaded yet.
@@ -204,7 +203,7 @@ impl UploadBuffer {
 
         // Evicted entries are read back from the local database. Evict the oldest first, and never the new entries,
         // which are not stored yet. The smaller limit is for the simulator.
-        while state.bytes > limit(BUFFER_BYTES_MAX, 2 << 10) && state.entries.len() > entries.len() {
+        while state.bytes > limit(memory::LOG_TAIL.bytes(), 2 << 10) && state.entries.len() > entries.len() {
             let freed = state.drop_oldest();
             state.evicted_bytes += freed;
         }

@@ -4,6 +4,7 @@ use crate::log::entries::entry_cost;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Entry;
 use netsy_peer::EncodedEntries;
+use netsy_runtime::memory;
 use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -11,8 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::watch;
 
-/// The most bytes of keys and values kept. Replicas further behind are served from the local database.
-pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
 /// The most bytes kept while every stream is past the oldest entries, which then only serve a replica that reconnects.
 const SENT_BYTES_MAX: usize = 8 << 20;
 
@@ -110,7 +109,7 @@ impl State {
         }
 
         // The smaller limit is for the simulator.
-        if self.bytes > limit(WINDOW_BYTES_MAX, 1 << 10) {
+        if self.bytes > limit(memory::LOG_TAIL.bytes(), 1 << 10) {
             return true;
         }
 

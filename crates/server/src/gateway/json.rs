@@ -6,7 +6,8 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Buf, Bytes};
-use netsy_service::body::PREFIX_BYTES;
+use futures::TryStreamExt;
+use netsy_service::body::{PREFIX_BYTES, Pieces};
 use netsy_service::status::Status;
 use prost::encoding::WireType;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
@@ -40,13 +41,9 @@ struct Object {
 
 impl JsonPieces {
     /// `framed` holds one length-prefixed message. `is_line` makes it a line of a stream.
-    pub(super) fn new(
-        descriptor: MessageDescriptor,
-        framed: Box<dyn Iterator<Item = Bytes> + Send>,
-        is_line: bool,
-    ) -> Result<Self, Status> {
+    pub(super) async fn new(descriptor: MessageDescriptor, framed: Pieces, is_line: bool) -> Result<Self, Status> {
         let mut input = Input { piece: Bytes::new(), rest: framed, position: 0 };
-        let length = input.take(PREFIX_BYTES)?.slice(1..).get_u32();
+        let length = input.take(PREFIX_BYTES).await?.slice(1..).get_u32();
         let (prefix, suffix) = if is_line { (r#"{"result":"#, "}\n") } else { ("", "") };
         let mut json = Self { input, objects: vec![], blob_bytes: None, out: prefix.to_owned(), suffix };
         json.begin_object(descriptor, length as usize);
@@ -59,14 +56,14 @@ impl JsonPieces {
     }
 
     /// The next piece, which is empty only after the last.
-    pub(super) fn next_piece(&mut self) -> Result<Bytes, Status> {
+    pub(super) async fn next_piece(&mut self) -> Result<Bytes, Status> {
         while self.out.len() < PIECE_BYTES
             && let Some(object) = self.objects.last()
         {
             match self.blob_bytes {
-                Some(left) => self.continue_blob(left)?,
+                Some(left) => self.continue_blob(left).await?,
                 None if self.input.position == object.end => self.end_object(),
-                None => self.field(object.descriptor.clone())?,
+                None => self.field(object.descriptor.clone()).await?,
             }
         }
         Ok(std::mem::take(&mut self.out).into())
@@ -85,19 +82,19 @@ impl JsonPieces {
         }
     }
 
-    fn field(&mut self, message: MessageDescriptor) -> Result<(), Status> {
-        let key = self.input.varint()?;
+    async fn field(&mut self, message: MessageDescriptor) -> Result<(), Status> {
+        let key = self.input.varint().await?;
         let wire_type = WireType::try_from(key & 7).map_err(malformed)?;
         // The value itself, or the length of what follows.
         let value = match wire_type {
-            WireType::Varint | WireType::LengthDelimited => self.input.varint()?,
+            WireType::Varint | WireType::LengthDelimited => self.input.varint().await?,
             other => return Err(malformed(format_args!("{} has a field of type {other:?}", message.name()))),
         };
         let length = (wire_type == WireType::LengthDelimited).then_some(value as u32 as usize);
 
         // The Primary may run a later release, with more fields.
         let Some(field) = message.get_field((key >> 3) as u32) else {
-            return self.input.take(length.unwrap_or(0)).map(drop);
+            return self.input.take(length.unwrap_or(0)).await.map(drop);
         };
         let is_default = value == 0 && !field.is_list() && !field.supports_presence();
         if is_default {
@@ -112,7 +109,7 @@ impl JsonPieces {
                 self.blob_bytes = Some(length);
             }
             (Kind::String, Some(length)) => {
-                let text = self.input.take(length)?;
+                let text = self.input.take(length).await?;
                 self.write(serde_json::Value::from(String::from_utf8_lossy(&text)));
             }
             (Kind::Bool, None) => self.write(value != 0),
@@ -150,8 +147,8 @@ impl JsonPieces {
         Ok(())
     }
 
-    fn continue_blob(&mut self, left: usize) -> Result<(), Status> {
-        let part = self.input.take(left.min(BASE64_STEP_BYTES))?;
+    async fn continue_blob(&mut self, left: usize) -> Result<(), Status> {
+        let part = self.input.take(left.min(BASE64_STEP_BYTES)).await?;
         BASE64_STANDARD.encode_string(&part, &mut self.out);
         self.blob_bytes = Some(left - part.len()).filter(|left| *left > 0);
         if self.blob_bytes.is_none() {
@@ -169,23 +166,23 @@ impl JsonPieces {
 /// An encoded message whose pieces may end anywhere.
 struct Input {
     piece: Bytes,
-    rest: Box<dyn Iterator<Item = Bytes> + Send>,
+    rest: Pieces,
     /// The number of bytes consumed.
     position: usize,
 }
 
 impl Input {
-    fn refill(&mut self) -> Result<(), Status> {
+    async fn refill(&mut self) -> Result<(), Status> {
         while self.piece.is_empty() {
-            self.piece = self.rest.next().ok_or_else(|| malformed("it is truncated"))?;
+            self.piece = self.rest.try_next().await?.ok_or_else(|| malformed("it is truncated"))?;
         }
         Ok(())
     }
 
-    fn varint(&mut self) -> Result<u64, Status> {
+    async fn varint(&mut self) -> Result<u64, Status> {
         let mut value = 0;
         for shift in (0..u64::BITS).step_by(7) {
-            self.refill()?;
+            self.refill().await?;
             self.position += 1;
             let byte = self.piece.get_u8();
             value |= u64::from(byte & 0x7f) << shift;
@@ -197,7 +194,7 @@ impl Input {
     }
 
     /// The next `count` bytes. They are copied only if they span pieces.
-    fn take(&mut self, count: usize) -> Result<Bytes, Status> {
+    async fn take(&mut self, count: usize) -> Result<Bytes, Status> {
         self.position += count;
         if count <= self.piece.len() {
             return Ok(self.piece.split_to(count));
@@ -205,7 +202,7 @@ impl Input {
 
         let mut joined = vec![];
         while joined.len() < count {
-            self.refill()?;
+            self.refill().await?;
             let part = self.piece.split_to(self.piece.len().min(count - joined.len()));
             joined.extend_from_slice(&part);
         }
@@ -220,6 +217,7 @@ fn malformed(reason: impl Display) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::{FutureExt, StreamExt, stream};
     use netsy_api::etcdserverpb::RangeResponse;
     use netsy_api::mvccpb::KeyValue;
     use netsy_service::body::framed;
@@ -233,8 +231,10 @@ mod tests {
 
     fn convert(descriptor: &MessageDescriptor, framed: &[u8], cut: usize) -> Result<Vec<Bytes>, Status> {
         let input: Vec<Bytes> = framed.chunks(cut).map(Bytes::copy_from_slice).collect();
-        let mut json = JsonPieces::new(descriptor.clone(), Box::new(input.into_iter()), false)?;
-        std::iter::from_fn(|| (!json.is_finished()).then(|| json.next_piece())).take(1_000).collect()
+        let input = stream::iter(input).map(Ok).boxed();
+        let mut json = JsonPieces::new(descriptor.clone(), input, false).now_or_never().expect("in memory")?;
+        let next = || (!json.is_finished()).then(|| json.next_piece().now_or_never().expect("in memory"));
+        std::iter::from_fn(next).take(1_000).collect()
     }
 
     fn expected(message: &DynamicMessage) -> serde_json::Value {

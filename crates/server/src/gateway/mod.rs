@@ -67,7 +67,11 @@ pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Conte
                 Err(refusal) => Err(refusal),
             }
         }
-        Ok(Some((rpc, transcoder))) => Ok(respond(rpc, call(site, exchange, rpc, transcoder)).await),
+        Ok(Some((rpc, transcoder))) => {
+            let responses = call(site, exchange, rpc, transcoder.clone());
+            let json = responses.and_then(move |response| transcoder.clone().response(response));
+            Ok(respond(rpc, json.boxed()).await)
+        }
         Err(refusal) => Err(refusal),
     };
     let (code, content) = admitted.unwrap_or_else(|(code, status)| {
@@ -110,7 +114,7 @@ async fn respond(rpc: Rpc, mut responses: BoxStream<'static, Result<Body, Status
             let rest = responses.map(|line| line.unwrap_or_else(|status| Body::Whole(error_json(&status, true))));
             let pieces = stream::iter([first]).chain(rest).flat_map(|line| match line {
                 Body::Whole(bytes) => stream::iter([bytes]).left_stream(),
-                Body::Pieces(long) => stream::iter(long.pieces).right_stream(),
+                Body::Pieces(long) => long.pieces.map(piece_or_error).right_stream(),
             });
             (StatusCode::OK, Content::Stream(pieces.boxed()))
         }
@@ -118,12 +122,17 @@ async fn respond(rpc: Rpc, mut responses: BoxStream<'static, Result<Body, Status
     }
 }
 
+/// An error follows a truncated line, which no parser accepts.
+fn piece_or_error(piece: Result<Bytes, Status>) -> Bytes {
+    piece.unwrap_or_else(|status| error_json(&status, true))
+}
+
 /// The size limit of one request in JSON. Base64 takes 4 bytes for 3, and the field names add to that.
 fn request_bytes_max(site: &Site) -> usize {
     site.limits.message_bytes_max.saturating_mul(3) / 2
 }
 
-/// The responses of a call, in JSON. Dropping the stream abandons the call.
+/// The responses of a call, still in protobuf. Dropping the stream abandons the call.
 fn call(
     site: Arc<Site>,
     exchange: Exchange,
@@ -139,7 +148,7 @@ fn call(
     let mut requests = JsonRequests {
         body,
         splitter: Splitter::new(request_bytes_max(&site), values_max),
-        transcoder: transcoder.clone(),
+        transcoder,
         held: HeldBytes::new(shared.clone()),
         needs_request: rpc.flow() != Flow::BidiStream,
         has_read: false,
@@ -189,7 +198,6 @@ fn call(
     };
 
     let messages = sent.map_ok(|messages| stream::iter(messages).map(Ok)).try_flatten();
-    let json = messages.map(move |message| message.and_then(|message| transcoder.response(message)));
 
     let running = if rpc.flow() == Flow::Unary {
         run.boxed()
@@ -200,7 +208,7 @@ fn call(
         async move { drop(task.join_next().await) }.boxed()
     };
     let driver = running.into_stream().filter_map(|()| std::future::ready(None));
-    stream::select(driver, json).boxed()
+    stream::select(driver, messages).boxed()
 }
 
 async fn execute(

@@ -3,13 +3,13 @@
 use super::json::JsonPieces;
 use super::spelling;
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use netsy_node::Reservation;
-use netsy_service::body::Body;
+use netsy_service::body::{Body, Pieces};
 use netsy_service::rpc::Rpc;
 use netsy_service::status::{Code, Status};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MethodDescriptor};
-use std::iter;
 use std::sync::LazyLock;
 
 /// Bounds the part of a request that an error message repeats.
@@ -56,28 +56,39 @@ impl Transcoder {
 
     /// Converts a response to JSON, and that of a stream to a line. A long one is converted as its pieces are taken, so
     /// it needs no more memory than over gRPC, and keeps its reservation and its length in protobuf.
-    pub(super) fn response(&self, mut body: Body) -> Result<Body, Status> {
-        let (encoded, length): (Box<dyn Iterator<Item = Bytes> + Send>, _) = match &mut body {
-            Body::Whole(bytes) => (Box::new(iter::once(bytes.clone())), bytes.len()),
-            Body::Pieces(long) => (std::mem::replace(&mut long.pieces, Box::new(iter::empty())), long.length),
+    pub(super) async fn response(self, mut body: Body) -> Result<Body, Status> {
+        let (encoded, length) = match &mut body {
+            Body::Whole(bytes) => (stream::iter([Ok(bytes.clone())]).boxed(), bytes.len()),
+            Body::Pieces(long) => (std::mem::replace(&mut long.pieces, stream::empty().boxed()), long.length),
         };
-        let mut json = JsonPieces::new(self.0.output(), encoded, self.0.is_server_streaming())?;
-        let first = json.next_piece()?;
+        let mut json = self.json(encoded).await?;
+        let first = json.next_piece().await?;
         if json.is_finished() {
             return Ok(Body::Whole(first));
         }
 
-        // After an error the JSON is truncated, which no parser accepts.
-        let rest = iter::from_fn(move || json.next_piece().ok().filter(|piece| !piece.is_empty()));
-        let pieces = iter::once(first).chain(rest.fuse());
+        let pieces = stream::iter([Ok(first)]).chain(stream::try_unfold(json, next_piece)).boxed();
         Ok(match body {
-            Body::Whole(_) => Body::long(pieces, length, Reservation::default()),
+            Body::Whole(_) => Body::streamed(pieces, length, Reservation::default()),
             Body::Pieces(mut long) => {
-                long.pieces = Box::new(pieces);
+                long.pieces = pieces;
                 Body::Pieces(long)
             }
         })
     }
+
+    /// Begins to convert an encoded response.
+    pub(super) async fn json(&self, encoded: Pieces) -> Result<JsonPieces, Status> {
+        JsonPieces::new(self.0.output(), encoded, self.0.is_server_streaming()).await
+    }
+}
+
+async fn next_piece(mut json: JsonPieces) -> Result<Option<(Bytes, JsonPieces)>, Status> {
+    if json.is_finished() {
+        return Ok(None);
+    }
+    let piece = json.next_piece().await?;
+    Ok(Some((piece, json)))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use super::status::{Code, Status, code_value, write_status};
 use crate::transport::shared::ConnShared;
 use crate::transport::stall;
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::poll_fn;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
@@ -33,8 +34,9 @@ pub(super) async fn send_long(
 ) -> Result<(), Status> {
     loop {
         send_piece(stream, shared, long.length, &mut long.reservation, piece).await?;
-        let Some(next) = long.pieces.next() else { return Ok(()) };
-        *piece = next;
+        let Some(next) = long.pieces.next().await else { return Ok(()) };
+        // Trailers cannot follow a partial message. gRPC clients report this reset as Internal.
+        *piece = next.inspect_err(|_| stream.send_reset(Reason::INTERNAL_ERROR))?;
     }
 }
 

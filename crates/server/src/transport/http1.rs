@@ -122,7 +122,8 @@ fn chunked(items: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Uns
 fn pieces(mut long: Box<LongBody>, shared: Arc<ConnShared>) -> impl Stream<Item = io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(1);
     let produce = tokio::spawn(async move {
-        for piece in long.pieces.by_ref() {
+        while let Some(piece) = long.pieces.next().await {
+            let piece = piece.map_err(|status| io::Error::other(status.message))?;
             tokio::select! {
                 biased;
                 sent = sender.send(piece) => sent.map_err(|_| io::ErrorKind::BrokenPipe)?,

@@ -7,13 +7,11 @@
 //! An evicted request frees its memory when its call next runs, which a client that reads no responses can delay. Such
 //! memory counts against its own connection's limit, and the total including it is limited to twice the budget.
 
+use netsy_runtime::memory;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
-
-/// As much as a node's pending writes may take.
-const REQUEST_BYTES_MAX: usize = 256 << 20;
 
 /// The memory that the unfinished requests of a node may use together.
 pub(crate) struct RequestBudget {
@@ -64,11 +62,16 @@ struct Unfinished {
 
 impl Default for RequestBudget {
     fn default() -> Self {
-        Self::new(REQUEST_BYTES_MAX)
+        Self::new(memory::PARTIAL_REQUESTS.bytes())
     }
 }
 
 impl RequestBudget {
+    /// The share of the memory limit, but enough for a message of `message_bytes_max` in JSON.
+    pub(crate) fn for_messages(message_bytes_max: usize) -> Self {
+        Self::new(memory::PARTIAL_REQUESTS.bytes().max(message_bytes_max.saturating_mul(2)))
+    }
+
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes_max, next_id: AtomicU64::new(0), ledger: Mutex::new(Ledger::default()) }
     }

@@ -1,7 +1,7 @@
 //! A watch stream that runs inside its reader's calls, so a slow reader applies backpressure as a slow connection does.
 
 use crate::body::{Body, PREFIX_BYTES};
-use crate::errors::{cancelled, server_stopped, status};
+use crate::errors::{cancelled, server_stopped};
 use crate::frames::Frames;
 use crate::request::decode;
 use crate::rpc::Rpc;
@@ -111,7 +111,7 @@ impl Responses for Outgoing<'_> {
 
     fn send_body(&mut self, body: Body) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
-            let framed = body.into_contiguous(self.service.node.response_budget()).await.map_err(status)?;
+            let framed = body.into_contiguous(self.service.node.response_budget()).await?;
             self.responses.send(framed).await.map_err(|_| cancelled())
         })
     }

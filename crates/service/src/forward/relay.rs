@@ -121,7 +121,7 @@ async fn send(
     result_bytes: usize,
 ) -> ForwardOutcome {
     // Reserve the estimated size now, while the write can still be refused.
-    let mut reservation = Reservation::default();
+    let mut reservation = cx.reservation();
     let reserved = service.node.response_budget().resize(&mut reservation, result_bytes);
     if let Err(refused) = until(cx.deadline, timed_out, reserved).await.and_then(|reserved| reserved.map_err(status)) {
         return ForwardOutcome::Done(Err(refused));

@@ -21,7 +21,7 @@ pub(crate) const PIECE_BYTES: usize = PieceBuffer::BYTES;
 const OWN_PIECE_BYTES: usize = 32 << 10;
 
 /// Field number of `RangeResponse.kvs`.
-const RANGE_KVS: u8 = 2;
+pub(super) const RANGE_KVS: u8 = 2;
 
 /// Encodes a range response. A long one keeps `reservation` until it is sent.
 pub(crate) fn range_response(
@@ -96,6 +96,16 @@ impl LazyMessage {
         self.length += fields.len();
         self.segments.push_back(Segment::Encoded(fields));
         self
+    }
+
+    /// The encoded length of the fields.
+    pub(super) fn length(&self) -> usize {
+        self.length
+    }
+
+    /// The encoded fields, without a prefix.
+    pub(super) fn into_fields(self) -> impl Iterator<Item = Bytes> + Send + 'static {
+        Pieces { segments: self.segments, out: PieceBuffer::take(), own: None }
     }
 
     /// Fails if the message is too long for gRPC.
@@ -209,7 +219,7 @@ mod tests {
     fn decode(body: Body) -> RangeResponse {
         let bytes: Vec<u8> = match body {
             Body::Whole(bytes) => bytes.to_vec(),
-            Body::Pieces(long) => long.pieces.flatten().collect(),
+            Body::Pieces(long) => long.ready_pieces().concat(),
         };
         assert_eq!(bytes[0], 0);
         let length = u32::from_be_bytes(bytes[1..5].try_into().unwrap()) as usize;

@@ -7,6 +7,7 @@ mod pieces;
 pub(crate) mod plan;
 pub(crate) mod range_stream;
 mod responses;
+mod unloaded;
 
 use crate::body::Body;
 use crate::context::RequestContext;
@@ -24,11 +25,12 @@ use netsy_api::etcdserverpb::{
 use netsy_api::ids::Revision;
 use netsy_mvcc::auth::AuthError;
 use netsy_mvcc::{Outcome, WriteRequest};
-use netsy_node::{NodeError, Reservation, Unavailable, Written};
+use netsy_node::{NodeError, RangeRead, Reservation, Unavailable, Written};
 use responses::{delete_response, put_response, txn_response};
 use std::future::Future;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use unloaded::unloaded_response;
 
 /// A range that may scan more keys than this runs in its own task, so that it does not block the connection's other
 /// calls.
@@ -38,26 +40,30 @@ const INLINE_KEYS_MAX: i64 = 64;
 pub(crate) async fn range(service: &Service, cx: &RequestContext, request: RangeRequest) -> Result<Body, Status> {
     let timing = service.metrics.read(RequestType::Range, cx.started, &service.node);
     let node = service.node.clone();
-    let ((result, reservation), slot) = if may_take_long(&request) {
-        let serializable = request.serializable;
-        long_read(service, cx, serializable, async move { node.range_reserved(&request, true).await }).boxed().await?
+    let flow = cx.flow();
+    let serializable = request.serializable;
+    let (read, slot) = if may_take_long(&request) {
+        long_read(service, cx, serializable, async move { node.range_reserved(&request, true, flow).await })
+            .boxed()
+            .await?
     } else {
-        (
-            until(cx.deadline, timed_out, node.range_reserved(&request, request.serializable))
-                .await?
-                .map_err(status)?,
-            None,
-        )
+        (until(cx.deadline, timed_out, node.range_reserved(&request, serializable, flow)).await?.map_err(status)?, None)
     };
+    let RangeRead { result, reservation, unloaded } = read;
     timing.ended(true);
     service.node.metrics().etcd.operations.range();
     let header = service.header_at(result.header_revision, service.node.term());
-    Ok(range_response(header, result, reservation)?.with_slot(slot))
+    let body = match unloaded {
+        None => range_response(header, result, reservation)?,
+        // Boxed to keep this rare path out of every read's future.
+        Some(unloaded) => Box::pin(unloaded_response(header, result, unloaded, reservation)).await?,
+    };
+    Ok(body.with_slot(slot))
 }
 
 /// Put.
 pub(crate) async fn put(service: &Service, cx: &RequestContext, request: PutRequest) -> Result<Body, Status> {
-    let mut reservation = Reservation::default();
+    let mut reservation = cx.reservation();
     let written = write_reserved(service, cx, RequestType::Put, WriteRequest::Put(request), &mut reservation).await?;
     let Outcome::Put { prev } = written.outcome else { return Err(wrong_outcome("put")) };
     put_response(service.header_at(written.revision, written.term), prev, reservation)
@@ -69,7 +75,7 @@ pub(crate) async fn delete_range(
     cx: &RequestContext,
     request: DeleteRangeRequest,
 ) -> Result<Body, Status> {
-    let mut reservation = Reservation::default();
+    let mut reservation = cx.reservation();
     let written =
         write_reserved(service, cx, RequestType::DeleteRange, WriteRequest::DeleteRange(request), &mut reservation)
             .await?;
@@ -84,13 +90,16 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
         let node = service.node.clone();
         let serializable = netsy_mvcc::all_serializable(&request);
         let compares = request.compare.len();
+        let flow = cx.flow();
         let (((result, revision), reservation), slot) = if has_long_range(&request) {
-            long_read(service, cx, serializable, async move { node.read_txn_reserved(&request, true).await })
+            long_read(service, cx, serializable, async move { node.read_txn_reserved(&request, true, flow).await })
                 .boxed()
                 .await?
         } else {
             (
-                until(cx.deadline, timed_out, node.read_txn_reserved(&request, serializable)).await?.map_err(status)?,
+                until(cx.deadline, timed_out, node.read_txn_reserved(&request, serializable, flow))
+                    .await?
+                    .map_err(status)?,
                 None,
             )
         };
@@ -101,7 +110,7 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
         return Ok(txn_response(header, result, reservation)?.with_slot(slot));
     }
 
-    let mut reservation = Reservation::default();
+    let mut reservation = cx.reservation();
     let written = write_reserved(service, cx, RequestType::Txn, WriteRequest::Txn(request), &mut reservation).await?;
     let Outcome::Txn(result) = written.outcome else { return Err(wrong_outcome("transaction")) };
     txn_response(service.header_at(written.revision, written.term), result, reservation)

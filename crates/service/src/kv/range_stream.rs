@@ -14,7 +14,7 @@ use crate::traffic::Observed;
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use netsy_mvcc::RangeResult;
-use netsy_node::{NodeError, RangePages, Reservation};
+use netsy_node::{NodeError, RangePages};
 use prost::Message;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -81,7 +81,8 @@ async fn send_slices(
         if !request.serializable {
             until(deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
         }
-        let (result, reservation) = while_connected(sink, service.node.range_reserved(&request, true)).await?;
+        let read = while_connected(sink, service.node.range_reserved(&request, true, cx.flow())).await?;
+        let (result, reservation) = read.loaded().map_err(status)?;
         service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
 
@@ -97,7 +98,7 @@ async fn send_slices(
     let mut pages = until(deadline, timed_out, pages).await?.map_err(status)?;
 
     let mut keys = FIRST_KEYS;
-    let mut reservation = Reservation::default();
+    let mut reservation = cx.reservation();
     let mut compacted = None;
     // No read-ahead: the next slice could wait for the memory that the unsent one holds.
     while let Some(mut slice) = while_connected(sink, pages.next_reserved(keys, &mut reservation)).await? {
@@ -114,7 +115,7 @@ async fn send_slices(
             Some(service.header_at(slice.header_revision, service.node.term()))
         };
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, slice));
-        let body = message.into_body(std::mem::take(&mut reservation))?;
+        let body = message.into_body(reservation.take())?;
         observed.add_response(&body);
 
         // The stream is finite, so a graceful stop waits for it, as for a Range.

@@ -115,7 +115,7 @@ mod tests {
             let Ok(Body::Pieces(long)) = lazy_txn(header, result).into_body(Reservation::default()) else {
                 panic!("expected a long body");
             };
-            assert!(long.pieces.flatten().eq(expected), "values of {value_bytes} bytes");
+            assert!(long.ready_pieces().concat() == expected, "values of {value_bytes} bytes");
         }
     }
 }

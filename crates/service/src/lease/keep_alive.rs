@@ -59,7 +59,7 @@ pub(crate) async fn keep_alive(
             }
             Some(response) = renewals.next(), if sending.is_empty() => {
                 let response: Body = response?;
-                sending = response.into_contiguous(service.node.response_budget()).await.map_err(status)?.into();
+                sending = response.into_contiguous(service.node.response_budget()).await?.into();
             }
             request = requests.next(), if end.is_none() && renewals.len() < RENEWALS_MAX => match request {
                 Ok(Some(request)) => {

@@ -203,7 +203,7 @@ impl Proxy<'_> {
     ) -> Result<Option<Body>, Status> {
         let service = self.service;
         let _charge = charge(&service.forwarding, self.rpc, request.encoded_len())?;
-        let mut reservation = Reservation::default();
+        let mut reservation = self.cx.reservation();
         if let Some(estimate) = ResultEstimate::new(&write, service.node.config().txn_ops_max) {
             let bytes = service.node.estimate_result(estimate).await;
             service.node.response_budget().resize(&mut reservation, bytes).await.map_err(status)?;

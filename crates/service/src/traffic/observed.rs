@@ -1,18 +1,21 @@
 //! Follows one request to its end.
 
 use super::{Sample, Traffic};
-use crate::body::Body;
+use crate::body::{Body, Pieces};
 use crate::request::{Envelope, Request};
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use bytes::Bytes;
+use futures::{Stream, StreamExt, stream};
 use netsy_api::etcdserverpb::request_op::Request as Operation;
 use netsy_api::etcdserverpb::{TxnRequest, WatchCreateRequest};
 use netsy_mvcc::auth::Caller;
 use netsy_node::watch::{OnReplayEnd, ReplayEnd};
 use prost::Message;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use tokio::time::Instant;
 
 /// Records its request when it is dropped, because the slowest requests are those that their clients abandon.
@@ -71,9 +74,9 @@ impl<'a> Observed<'a> {
         if let Body::Pieces(long) = &mut body
             && let Some(traffic) = self.traffic.take()
         {
-            let pieces = std::mem::replace(&mut long.pieces, Box::new(std::iter::empty::<Bytes>()));
+            let pieces = std::mem::replace(&mut long.pieces, stream::empty().boxed());
             long.pieces =
-                Box::new(ObservedPieces { pieces, traffic: Arc::clone(traffic), sample: self.sample.clone() });
+                Box::pin(ObservedPieces { pieces, traffic: Arc::clone(traffic), sample: self.sample.clone() });
         }
         Ok(body)
     }
@@ -126,16 +129,16 @@ fn first_range(txn: &TxnRequest) -> (Option<&Bytes>, Option<&Bytes>) {
 }
 
 struct ObservedPieces {
-    pieces: Box<dyn Iterator<Item = Bytes> + Send>,
+    pieces: Pieces,
     traffic: Arc<Traffic>,
     sample: Sample,
 }
 
-impl Iterator for ObservedPieces {
-    type Item = Bytes;
+impl Stream for ObservedPieces {
+    type Item = Result<Bytes, Status>;
 
-    fn next(&mut self) -> Option<Bytes> {
-        self.pieces.next()
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.pieces.poll_next_unpin(cx)
     }
 }
 

@@ -13,6 +13,7 @@ mod kv_semantics;
 mod lease;
 mod limits;
 pub(crate) mod locks;
+mod memory_limit;
 mod other_semantics;
 mod release_archive;
 mod restart;

@@ -43,7 +43,7 @@ use crate::object_log::loader::Loader;
 use crate::object_log::uploader::Uploader;
 use crate::propose::Proposer;
 use crate::read::Reader;
-use crate::read::budget::{POOL_BYTES_MIN, ResponseBudget};
+use crate::read::budget::{BudgetSizes, ResponseBudget};
 use crate::refill::Refiller;
 use crate::replication::Streams;
 use crate::status::StatusCache;
@@ -55,7 +55,6 @@ use crate::upkeep::check::BucketChecker;
 use crate::write::LogThread;
 use crate::write::evaluator::{Evaluator, pipeline};
 use crate::write::primary::Primary;
-use crate::write::window::WINDOW_BYTES_MAX;
 use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
 use netsy_api::ids::{LogIndex, Revision, Session, Term};
 use netsy_bucket::control::manifest::Registration;
@@ -66,6 +65,7 @@ use netsy_protocol::boot::Boot;
 use netsy_protocol::config::{STEADY_AFTER, Settings, Start, Stored};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
+use netsy_runtime::memory;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::time::Duration;
@@ -204,7 +204,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let commit_mark = CommitMarker::start(commit_mark, &host)?;
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
 
-    let budget = Arc::new(ResponseBudget::new(config.value_cache_bytes_max.max(POOL_BYTES_MIN)));
+    let budget = Arc::new(ResponseBudget::new(BudgetSizes::beside_cache(config.value_cache_bytes_max)));
     let reader = Arc::new(wire!(Reader { state, local, budget; }));
     let proposer = Arc::new(Proposer::new(
         driver.clone(),
@@ -429,7 +429,7 @@ fn settings(config: &NodeConfig) -> Settings {
         deregistration_timeout: millis(config.deregistration_timeout),
         leader_timeout: millis(config.leader_timeout),
         drain_timeout: millis(config.drain_timeout),
-        stream_bytes_max: limit(WINDOW_BYTES_MAX, 16 << 10) as u64,
+        stream_bytes_max: limit(memory::LOG_TAIL.bytes(), 16 << 10) as u64,
     }
 }
 

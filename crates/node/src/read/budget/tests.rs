@@ -1,17 +1,19 @@
 use super::*;
 use futures::poll;
+use netsy_api::writer::Writer;
 use std::pin::pin;
 use std::task::Poll;
 
 const MIB: usize = 1 << 20;
+const SIZES: BudgetSizes = BudgetSizes { pool: 64 * MIB, reserve: 64 * MIB, backlog: 64 * MIB, overflow: 200 * MIB };
 const REFUSED: NodeError = NodeError::Unavailable(Unavailable::TooManyRequests);
 
 fn budget(wait_ms: u64) -> ResponseBudget {
-    ResponseBudget { wait_max: Duration::from_millis(wait_ms), ..ResponseBudget::new(64 * MIB) }
+    ResponseBudget { wait_max: Duration::from_millis(wait_ms), ..ResponseBudget::new(SIZES) }
 }
 
 fn used(budget: &ResponseBudget) -> usize {
-    budget.pool_bytes - budget.shared.available_permits()
+    SIZES.pool - budget.shared.free()
 }
 
 /// Grows a reservation in steps, as a list does.
@@ -56,7 +58,7 @@ async fn a_request_waits_for_memory_and_is_refused_on_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_are_served_in_turn_however_long_the_queue_is() {
-    let budget = ResponseBudget::new(64 * MIB);
+    let budget = ResponseBudget::new(SIZES);
     let serve = async |turn: u64| {
         let started = Instant::now();
         let mut reservation = Reservation::default();
@@ -65,6 +67,52 @@ async fn requests_are_served_in_turn_however_long_the_queue_is() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     };
     futures::future::join_all((0..30).map(serve)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_passes_the_queue_of_another_client_or_connection() {
+    let flow = |user: &str, connection| Flow::of_connection(&Writer::User(user.into()), connection);
+    let one_connection: Vec<Flow> = vec![flow("flood", 0); 200];
+    let many_connections: Vec<Flow> = (0..200).map(|connection| flow("flood", connection)).collect();
+    for (flood, other) in [(one_connection, flow("flood", 1)), (many_connections, flow("other", 200))] {
+        // From the reserve, the shared pool and the overflow slot.
+        for bytes in [4 * MIB, 16 * MIB, 100 * MIB] {
+            let budget = ResponseBudget::new(SIZES);
+            let hold = async |flow: Flow| {
+                let started = Instant::now();
+                let mut reservation = Reservation::of(flow);
+                budget.resize(&mut reservation, bytes).await.unwrap();
+                let waited = started.elapsed();
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                waited
+            };
+            let later = async {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                hold(other).await
+            };
+            let (_, waited) = tokio::join!(futures::future::join_all(flood.iter().map(|&flow| hold(flow))), later);
+            assert!(waited < Duration::from_secs(2), "{waited:?} for {bytes} bytes");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_request_lets_smaller_ones_pass() {
+    let budget = budget(60_000);
+    let _held = [list(&budget, 32).await.unwrap(), list(&budget, 24).await.unwrap(), list(&budget, 33).await.unwrap()];
+    let resize = async |mib: usize| budget.resize(&mut Reservation::default(), mib * MIB).await;
+    let mut large = Box::pin(resize(16));
+    let mut small = pin!(resize(8));
+    assert!(poll!(&mut large).is_pending() && poll!(&mut small).is_pending());
+    drop(large);
+    assert_eq!(poll!(&mut small), Poll::Ready(Ok(())));
+}
+
+#[tokio::test]
+async fn no_response_exceeds_the_overflow_slot() {
+    let budget = budget(50);
+    list(&budget, 200).await.unwrap();
+    assert_eq!(list(&budget, 201).await.unwrap_err(), NodeError::ResponseTooLarge { bytes_max: 200 * MIB });
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 //!
 //! This file has the handshake. The session then runs the same call as an HTTP request does.
 
+mod message;
 mod session;
 mod socket;
 

@@ -1,5 +1,6 @@
 //! Runs one call on a WebSocket.
 
+use super::message::Outgoing;
 use super::socket::{Received, Socket};
 use crate::gateway::transcode::Transcoder;
 use crate::gateway::{call, error_json, request_bytes_max};
@@ -11,9 +12,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future, stream};
 use http::request::Parts;
 use hyper::upgrade::Upgraded;
-use netsy_node::{Reservation, ResponseBudget};
-use netsy_service::body::Body;
-use netsy_service::errors::{server_stopped, status};
+use netsy_service::errors::server_stopped;
 use netsy_service::rpc::{Flow, Rpc};
 use netsy_service::status::Status;
 use std::sync::Arc;
@@ -34,10 +33,11 @@ pub(super) async fn serve(
     let peer = shared.peer;
     let streamed = rpc.flow() != Flow::Unary;
     let (requests, received) = mpsc::channel(1);
+    let of_requests = transcoder.clone();
     let start = async move {
         let body = request_body(rpc, received, &shared).await?;
         let exchange = Exchange { head, body, disconnected: future::pending().boxed(), shared };
-        Ok(call(site, exchange, rpc, transcoder))
+        Ok(call(site, exchange, rpc, of_requests))
     };
     let responses = start.map(|started| started.unwrap_or_else(|status| stream::iter([Err(status)]).boxed()));
     let mut responses = responses.flatten_stream().boxed();
@@ -47,16 +47,16 @@ pub(super) async fn serve(
         let receive = async { (requests.reserve().await.ok(), socket.receive().await) };
         tokio::select! {
             response = responses.next() => {
-                let json = match response {
-                    Some(Ok(json)) => json,
+                let body = match response {
+                    Some(Ok(body)) => body,
                     Some(Err(status)) => break Err(status),
                     None => break Ok(()),
                 };
-                let (text, reservation) = match join(json, streamed, &budget).await {
-                    Ok(joined) => joined,
+                let message = match Outgoing::of(body, rpc, &transcoder, &budget).await {
+                    Ok(message) => message,
                     Err(status) => break Err(status),
                 };
-                if socket.send(text, reservation).await.is_err() {
+                if socket.send(message).await.is_err() {
                     return;
                 }
             }
@@ -75,7 +75,7 @@ pub(super) async fn serve(
     drop(responses);
     if let Err(status) = outcome {
         // An error means that the client is gone, or that the library has closed the WebSocket with its own reason.
-        let _ = socket.send(error_json(&status, streamed), None).await;
+        let _ = socket.send(Outgoing::Short(error_json(&status, streamed))).await;
     }
     socket.close().await;
 }
@@ -95,24 +95,4 @@ async fn request_body(
         first = received.recv() => Ok(stream::iter([first.ok_or(())]).boxed()),
         _ = drain.wait_for(|&draining| draining) => Err(server_stopped()),
     }
-}
-
-/// Joins the pieces of a response, because some clients, such as Vitastor, cannot read a fragmented message.
-///
-/// The copy of a list counts as response memory. That of a stream's response does not, so that a watch is never evicted.
-async fn join(json: Body, streamed: bool, budget: &ResponseBudget) -> Result<(Bytes, Option<Reservation>), Status> {
-    let mut long = match json {
-        Body::Whole(text) => return Ok((text, None)),
-        Body::Pieces(long) => long,
-    };
-    let before = long.reservation.bytes();
-    let mut text = Vec::with_capacity(long.length / 2 * 3);
-    for piece in &mut long.pieces {
-        if !streamed {
-            budget.resize(&mut long.reservation, before + text.len() + piece.len()).await.map_err(status)?;
-        }
-        text.extend_from_slice(&piece);
-        tokio::task::yield_now().await;
-    }
-    Ok((text.into(), (!streamed).then(|| std::mem::take(&mut long.reservation))))
 }

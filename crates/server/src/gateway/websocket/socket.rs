@@ -1,12 +1,12 @@
 //! A WebSocket under the node's memory limits for requests and responses.
 
+use super::message::{LongMessage, Outgoing, without_newline};
 use crate::transport::shared::{ConnShared, HeldBytes};
 use crate::transport::stall;
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use netsy_node::Reservation;
 use netsy_service::status::{Code, Status};
 use std::future::{pending, poll_fn};
 use std::io;
@@ -39,7 +39,7 @@ pub(super) struct Socket {
 impl Socket {
     pub(super) fn new(upgraded: Upgraded, shared: Arc<ConnShared>, message_bytes_max: usize) -> Self {
         let held = HeldBytes::new(shared.clone());
-        let io = Metered { io: TokioIo::new(upgraded), held, held_bytes: 0, refusal: None, written_bytes: 0 };
+        let io = Metered { io: TokioIo::new(upgraded), held, held_bytes: 0, refusal: None };
         let stream = ServerBuilder::new()
             .limits(Limits::default().max_payload_len(Some(message_bytes_max)))
             .config(Config::default().frame_size(usize::MAX))
@@ -77,28 +77,42 @@ impl Socket {
         }
     }
 
-    /// Sends `json` as one frame. With a `reservation`, it fails if the client [stalls](stall) and is evicted.
-    pub(super) async fn send(&mut self, mut json: Bytes, mut reservation: Option<Reservation>) -> Result<(), Error> {
-        let length = json.trim_ascii_end().len();
-        json.truncate(length);
-        self.stream.feed(Message::text(json)).await?;
+    /// Sends `message` as one frame. After an error the connection is unusable.
+    pub(super) async fn send(&mut self, message: Outgoing) -> Result<(), Error> {
+        match message {
+            Outgoing::Short(json) => self.stream.send(Message::text(without_newline(json))).await,
+            Outgoing::Long(long) => self.send_long(long).await,
+        }
+    }
+
+    /// Writes the frame past the library, which needs a whole payload in memory. A message with a reservation fails if
+    /// the client [stalls](stall) and is evicted.
+    async fn send_long(&mut self, mut long: Box<LongMessage>) -> Result<(), Error> {
+        let mut piece = text_frame_header(long.length);
         loop {
-            let slice_end = self.stream.get_ref().written_bytes + stall::SLICE_BYTES_MAX as u64;
-            let slice = poll_fn(|cx| match self.stream.poll_flush_unpin(cx) {
-                Poll::Pending if self.stream.get_ref().written_bytes >= slice_end => Poll::Ready(Ok(false)),
-                flushed => flushed.map_ok(|()| true),
-            });
-            let evicted = async {
-                let Some(reservation) = &mut reservation else { return pending().await };
-                stall::stream_evicted(&self.shared, reservation, length).await;
+            let slice = piece.split_to(piece.len().min(stall::SLICE_BYTES_MAX));
+            let stream = &mut self.stream;
+            let write = async {
+                // The frames that the library has queued come first.
+                stream.flush().await?;
+                stream.get_mut().write_all(&slice).await.map_err(Error::Io)
             };
-            let is_sent = tokio::select! {
+            let stalled = async {
+                let Some(reservation) = &mut long.reservation else { return pending().await };
+                stall::stream_evicted(&self.shared, reservation, long.length).await;
+            };
+            tokio::select! {
                 biased;
-                is_sent = slice => is_sent?,
-                () = evicted => return Err(Error::Io(io::ErrorKind::TimedOut.into())),
-            };
-            if is_sent {
-                return Ok(());
+                written = write => written?,
+                () = stalled => return Err(Error::Io(io::ErrorKind::TimedOut.into())),
+            }
+
+            if piece.is_empty() {
+                if long.json.is_finished() {
+                    return self.stream.flush().await;
+                }
+                let next = long.json.next_piece().await;
+                piece = without_newline(next.map_err(|status| Error::Io(io::Error::other(status.message)))?);
             }
         }
     }
@@ -118,6 +132,15 @@ impl Socket {
     }
 }
 
+/// The header of an unfragmented text frame of more than 125 bytes (RFC 6455, section 5.2).
+fn text_frame_header(length: usize) -> Bytes {
+    const FINAL_TEXT: u8 = 0x81;
+    match u16::try_from(length) {
+        Ok(length) => [&[FINAL_TEXT, 126][..], &length.to_be_bytes()].concat().into(),
+        Err(_) => [&[FINAL_TEXT, 127][..], &(length as u64).to_be_bytes()].concat().into(),
+    }
+}
+
 fn invalid(error: &Error) -> Status {
     match error {
         Error::PayloadTooLong { max_len, .. } => {
@@ -127,14 +150,13 @@ fn invalid(error: &Error) -> Status {
     }
 }
 
-/// Charges what is read to the budget for partly received requests, and counts what is written.
+/// Charges what is read to the budget for partly received requests.
 struct Metered {
     io: TokioIo<Upgraded>,
     held: HeldBytes,
     held_bytes: usize,
     /// Set once the budget has refused the message. Nothing more is read.
     refusal: Option<Status>,
-    written_bytes: u64,
 }
 
 impl Metered {
@@ -172,9 +194,7 @@ impl AsyncRead for Metered {
 
 impl AsyncWrite for Metered {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes))?;
-        self.written_bytes += written as u64;
-        Poll::Ready(Ok(written))
+        Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
