@@ -1,4 +1,4 @@
-//! The replication protocol (rules R1 to R21) as a deterministic state machine.
+//! The replication protocol (rules R1 to R33) as a deterministic state machine.
 //!
 //! [`engine::Engine`] is the protocol state of one process: it handles [`event::Event`]s and issues
 //! [`command::Command`]s. Start reading there. Comments cite the rules and sections of `docs/internals/protocol.md`.

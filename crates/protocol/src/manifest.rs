@@ -94,6 +94,17 @@ impl Manifest {
     pub fn is_voter(&self, voter: &Voter) -> bool {
         self.voters.contains(voter)
     }
+
+    /// Whether its Primary has shut the cluster down: it has emptied the voters, and accepts no more writes.
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.voters.is_empty() && self.released == Some(self.primary.session)
+    }
+
+    /// Whether `node`, as the last Primary, has left every write to the bucket. A kept database may resume the cluster
+    /// without the bucket (R21).
+    pub fn is_left_to_bucket_by(&self, node: &NodeId) -> bool {
+        self.is_shut_down() && self.kept.is_none() && self.primary.node_id == *node
+    }
 }
 
 /// `elector.json`.
@@ -121,4 +132,26 @@ pub fn default_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     (hash >> 1).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{manifest, process};
+
+    #[test]
+    fn only_the_last_primary_of_a_cluster_that_needs_no_disk_has_left_everything_to_the_bucket() {
+        let last = process("last");
+        let stopped = Manifest { primary: last.clone(), released: Some(last.session), ..manifest(&[], -1) };
+        assert!(stopped.is_left_to_bucket_by(&last.node_id));
+        assert!(!stopped.is_left_to_bucket_by(&process("replica").node_id));
+
+        for other in [
+            Manifest { voters: vec![process("crashed").voter()], ..stopped.clone() },
+            Manifest { released: None, ..stopped.clone() },
+            Manifest { kept: Some(last.voter()), ..stopped.clone() },
+        ] {
+            assert!(!other.is_left_to_bucket_by(&last.node_id), "{other:?}");
+        }
+    }
 }

@@ -223,6 +223,12 @@ mutants! {
     AnyClaimFilled "R31: a Primary fills a claimed bucket that is not the destination of a complete move";
     OutdatedClaimFollowed "R31: a Primary moves to a claim that a later move has made void";
     OldRegistrationRefuses "R31: a registration in the new bucket refuses a member that still has the old one";
+    LearnerElected "R33: a learner that awaits its promotion is elected where no voter's log is needed";
+    LearnerKeepsLeadership "R33: a learner that was elected for its log gives itself a vote, and stays the Primary";
+    UnfitWinnerNotAwaited "R33: an election picks a stopping or failed node although a fit one may still promise";
+    OnlyVotersRelieve "R33: a Primary that cannot upload is replaced only by a voter, although any node could win";
+    StalledTakeoverKept "R33: a Primary-elect whose seal or tail cannot be uploaded requests no election";
+    FailedUploaderForgotten "R33: two nodes that cannot upload replace each other, although a third could lead";
     VotersGrowAroundDead "R10: a newcomer is added beside a silent voter, instead of in its place";
     RemovalKeepsVote "R26: a member's tombstone is committed although its vote could not be taken";
     CorruptManifestStops "R19: a corrupt manifest is an error, instead of counting as missing";

@@ -148,6 +148,11 @@ impl Cluster {
         }
     }
 
+    /// Object storage refuses every write of `node`, until the faults end.
+    pub fn refuse_writes(&self, node: usize) {
+        self.world.machine(node).faults.store_refuses = (u64::MAX, false);
+    }
+
     /// Starts a node that is down.
     pub fn start(&self, node: usize) {
         boot_after(&self.world, node, 0);
@@ -194,10 +199,25 @@ impl Cluster {
     /// Calls MemberRemove for `node` on the Primary, and returns whether it succeeded. Once the removed member's start is
     /// refused, an operator adds it again.
     pub async fn remove_member(&self, node: usize) -> bool {
+        self.remove_to_add_again(node, false).await
+    }
+
+    async fn remove_to_add_again(&self, node: usize, as_learner: bool) -> bool {
         let primary = self.world.primary().expect("a Primary");
         let member = self.world.machine(node).node_id.clone();
-        self.world.machine(node).awaited = Some(Awaited::Removal { as_learner: false });
+        self.world.machine(node).awaited = Some(Awaited::Removal { as_learner });
         members::on(&primary, |primary| async move { primary.remove_member(&member, false).await.ok() }).await.is_some()
+    }
+
+    /// Removes the member on `node`, and waits until it serves again as a learner. Nobody promotes it.
+    pub async fn rejoin_as_learner(&self, node: usize) {
+        let removed = self.world.machine(node).node_id.clone();
+        self.check(self.remove_to_add_again(node, true).await, "the member was not removed");
+
+        let is_added = || self.world.machine(node).node_id != removed;
+        self.until("the learner is added", is_added).await;
+        self.until("the learner serves", || is_settled(&self.world)).await;
+        self.world.machine(node).awaited = None;
     }
 
     /// The database that the bucket's registration of `node` names.
@@ -257,6 +277,11 @@ impl Cluster {
     /// Whether a node has finished its start.
     pub fn is_running(&self, node: usize) -> bool {
         self.world.process(node).is_some_and(|process| process.node().is_some())
+    }
+
+    /// Whether a node has no process.
+    pub fn is_down(&self, node: usize) -> bool {
+        self.world.process(node).is_none()
     }
 
     /// The engine's status on a running node.

@@ -119,7 +119,13 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::OldBucketBreaksTie,
     Mutant::ElectionForgetsMove,
     Mutant::OutdatedClaimFollowed,
+    Mutant::StalledTakeoverKept,
+    Mutant::FailedUploaderForgotten,
+    Mutant::LearnerKeepsLeadership,
     // In `races/`.
+    Mutant::LearnerElected,
+    Mutant::OnlyVotersRelieve,
+    Mutant::UnfitWinnerNotAwaited,
     Mutant::ServesBeforeBump,
     Mutant::AnyClaimFilled,
     Mutant::OldBucketRefilled,

@@ -1,10 +1,12 @@
 //! The decisions of an election (R6) or a recovery (R12): whose promises count, how many are needed, and who wins.
 
+use super::candidates::Candidates;
 use super::health::{BUCKET_TIMEOUT, Peers};
 use super::{Election, Promise, Step, promise_of};
 use crate::config::Millis;
 use crate::delegation::rules;
 use crate::manifest::{Manifest, Recovered};
+use crate::membership::registry::Registry;
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
 use crate::reconcile::Run;
@@ -19,6 +21,23 @@ const GRACE_ALL: Millis = 200;
 const GRACE_SUCCESSOR: Millis = 500;
 /// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
 const GRACE_RECOVER: Millis = 1_500;
+/// How long after its start an election waits for a fit candidate, if it could so far only pick an unfit one. A
+/// successor that has drained a transfer syncs its promise sooner.
+const FIT_CANDIDATE_WAIT: Millis = 2_500;
+
+/// What the node that runs an election knows besides the promises.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) elector: &'a NodeId,
+    pub(super) peers: &'a Peers,
+    pub(super) nodes: &'a Registry,
+    pub(super) mutant: Option<Mutant>,
+}
+
+/// R33: whether an election that began `elapsed` ago still waits for a fit candidate.
+fn has_time_for_fit_candidate(elapsed: Millis, mutant: Option<Mutant>) -> bool {
+    elapsed < FIT_CANDIDATE_WAIT && !is_mutant!(mutant, UnfitWinnerNotAwaited)
+}
 
 /// R6: an election through the bucket needs promises from the election quorum (`Qe`). Even if that quorum is 0, the
 /// winner must have promised.
@@ -113,21 +132,21 @@ impl Promise {
 impl Election {
     /// The manifest to swap in, once there are enough promises and the grace period for more has passed. Its nonce is
     /// still the old one.
-    pub(super) fn decide(
-        &mut self,
-        now: Millis,
-        elector: &NodeId,
-        peers: &Peers,
-        mutant: Option<Mutant>,
-    ) -> Option<Manifest> {
+    pub(super) fn decide(&mut self, now: Millis, view: View<'_>) -> Option<Manifest> {
+        let View { peers, mutant, .. } = view;
         let is_already_decided = self.step != Step::Requesting;
         if is_already_decided || !self.has_quorum(mutant) {
             return None;
         }
 
         let quorum_since = *self.quorum_since.get_or_insert(now);
-        let candidates = self.candidates(mutant);
-        let winner = candidates.into_iter().max_by_key(|promise| self.rank(promise, elector, mutant))?;
+        let winner = self.candidates(view).into_iter().max_by_key(|promise| self.rank(promise, view))?;
+
+        // R33: an unfit winner would only need another election, which the fastest disk would win again.
+        let has_time = has_time_for_fit_candidate(now.saturating_sub(self.started), mutant);
+        if has_time && !self.is_fit(winner) && self.expects_fit_candidate(view) {
+            return None;
+        }
 
         // The winner is safe already. The grace period only gives a better candidate time to respond.
         let by_voters = self.delegated.is_some();
@@ -138,6 +157,33 @@ impl Election {
         }
 
         Some(self.next_manifest(winner, mutant))
+    }
+
+    /// R33: whether the node that gave `promise` can be expected to serve. A recovery needs only the best log.
+    fn is_fit(&self, promise: &Promise) -> bool {
+        // Every node reads the manifest every two seconds, and the factor allows for a slow response.
+        let has_lost_bucket = promise.bucket_age.is_none_or(|age| age > 2 * BUCKET_TIMEOUT);
+        let cannot_take_over = has_lost_bucket && self.delegated.is_none();
+        let is_unfit = promise.stopping || cannot_take_over || self.is_passed_over(&promise.process.node_id);
+        self.is_recovery() || !is_unfit
+    }
+
+    /// R33: whether a node may still promise that could lead, and is not known to be unfit.
+    fn expects_fit_candidate(&self, view: View<'_>) -> bool {
+        let may_promise = |node: &NodeId| !self.has_responded(node) && !view.peers.is_down(node);
+        let is_stopping = |node: &NodeId| view.peers.report_of(node).is_some_and(|(report, _)| report.stopping);
+        let may_be_fit = |node: &NodeId| !self.is_passed_over(node) && !is_stopping(node);
+        let may_lead = |node: &NodeId| !self.who_may_lead(view).awaits_promotion(node);
+        self.requested.iter().any(|node| may_promise(node) && may_be_fit(node) && may_lead(node))
+    }
+
+    /// Whether `node` is giving up leadership, or has lately failed as the Primary.
+    fn is_passed_over(&self, node: &NodeId) -> bool {
+        self.avoid.as_ref() == Some(node) || self.failed_uploaders.contains(node)
+    }
+
+    fn who_may_lead<'a>(&'a self, view: View<'a>) -> Candidates<'a> {
+        Candidates { manifest: &self.manifest, nodes: view.nodes, mutant: view.mutant }
     }
 
     /// Whether the voters have no reason to wait for a better candidate than the node that gave `promise`.
@@ -229,10 +275,13 @@ impl Election {
     }
 
     /// The promises among which the winner is picked.
-    fn candidates(&self, mutant: Option<Mutant>) -> Vec<&Promise> {
+    fn candidates(&self, view: View<'_>) -> Vec<&Promise> {
+        let mutant = view.mutant;
         let mut candidates = self.votes(mutant);
         // A recovery must keep the best remaining log, whichever node has that log.
         if !self.is_recovery() {
+            // R33: this drops no voter's promise, so what remains is still a quorum.
+            candidates.retain(|promise| !self.who_may_lead(view).awaits_promotion(&promise.process.node_id));
             self.drop_undesirable(&mut candidates, self.votes_needed(mutant));
         }
 
@@ -248,7 +297,6 @@ impl Election {
     }
 
     /// Leaves out nodes that would make a poor Primary, which is safe as long as the rest are a quorum of `needed`.
-    /// Stops at the first criterion that would leave fewer.
     fn drop_undesirable(&self, candidates: &mut Vec<&Promise>, needed: usize) {
         if !narrow(candidates, needed, |promise| !self.is_avoided(promise)) {
             return;
@@ -261,18 +309,22 @@ impl Election {
         let winner_needs_bucket = self.delegated.is_none();
         if winner_needs_bucket {
             narrow(candidates, needed, Promise::reaches_bucket);
+            narrow(candidates, needed, |promise| !self.failed_uploaders.contains(&promise.process.node_id));
         }
     }
 
     /// Ranks a candidate by its log, without the entries that a recovery discarded. The other fields break ties.
-    fn rank(&self, promise: &Promise, elector: &NodeId, mutant: Option<Mutant>) -> Rank {
+    fn rank(&self, promise: &Promise, view: View<'_>) -> Rank {
+        let View { elector, mutant, .. } = view;
         let node = &promise.process.node_id;
         Rank {
             log: log_rank(valid_end(promise.end, last_recovery(&self.manifest, mutant)), mutant),
             is_staying: !promise.stopping,
+            is_not_learner: !view.nodes.is_held_learner(node),
             is_not_avoided: !self.is_avoided(promise),
             is_preferred: self.prefer.as_ref() == Some(node),
             reaches_bucket: promise.reaches_bucket(),
+            has_not_failed: !self.failed_uploaders.contains(node),
             is_built: !promise.building,
             is_not_elector: node != elector,
             node: Reverse(node.clone()),
@@ -312,9 +364,11 @@ impl Election {
 struct Rank {
     log: (Term, LogIndex),
     is_staying: bool,
+    is_not_learner: bool,
     is_not_avoided: bool,
     is_preferred: bool,
     reaches_bucket: bool,
+    has_not_failed: bool,
     /// Writes would wait for a node that is still building its state.
     is_built: bool,
     is_not_elector: bool,
@@ -352,6 +406,7 @@ mod tests {
             manifest,
             prefer: None,
             avoid: None,
+            failed_uploaders: BTreeSet::new(),
             started: 0,
             requested: promises.keys().cloned().collect(),
             retry_at: 0,
@@ -368,7 +423,10 @@ mod tests {
     }
 
     fn decide(election: &mut Election, now: Millis) -> Option<Manifest> {
-        election.decide(now, &process("elector").node_id, &Peers::new(0), None)
+        let elector = process("elector");
+        let mut nodes = Registry::new(0, &elector, "", vec![]);
+        nodes.hold_learner(&process("held").node_id, true);
+        election.decide(now, View { elector: &elector.node_id, peers: &Peers::new(0), nodes: &nodes, mutant: None })
     }
 
     fn winner(mut election: Election) -> Option<String> {
@@ -387,6 +445,34 @@ mod tests {
         let ends = [("a", run(1, 5)), ("learner", run(1, 6))];
         assert_eq!(winner(election(manifest(&["a", "b", "c"], -1), &ends)), None);
         assert_eq!(winner(election(manifest(&["a", "b", "c"], 0), &ends)).as_deref(), Some("learner"));
+    }
+
+    #[test]
+    fn a_learner_that_awaits_its_promotion_wins_only_a_recovery_and_only_by_its_log() {
+        let ends = [("held", run(1, 6)), ("z", run(1, 5))];
+        assert_eq!(winner(election(manifest(&["z"], 0), &ends[..1])), None);
+        assert_eq!(winner(election(manifest(&["z"], 0), &ends)).as_deref(), Some("z"));
+        assert_eq!(winner(election(manifest(&["z", "held"], 0), &ends)).as_deref(), Some("held"), "it was promoted");
+
+        let recovery = |ends: &[(&str, Run)]| {
+            let declared_lost = Some(BTreeSet::from([process("y").voter()]));
+            winner(Election { declared_lost, ..election(manifest(&["y", "z"], -1), ends) })
+        };
+        assert_eq!(recovery(&ends).as_deref(), Some("held"));
+        assert_eq!(recovery(&[("held", run(1, 5)), ("z", run(1, 5))]).as_deref(), Some("z"));
+    }
+
+    #[test]
+    fn an_unfit_node_wins_only_after_the_wait_for_a_fit_one() {
+        let faults: [fn(&mut Promise); 2] = [|promise| promise.stopping = true, |promise| promise.bucket_age = None];
+        for fault in faults {
+            let mut election = election(manifest(&["a", "b"], -1), &[("a", run(1, 5))]);
+            election.promises.values_mut().for_each(fault);
+            election.requested.insert(process("b").node_id);
+            assert_eq!(decide(&mut election, 0), None);
+            assert_eq!(decide(&mut election, FIT_CANDIDATE_WAIT - 1), None);
+            assert!(decide(&mut election, FIT_CANDIDATE_WAIT).is_some());
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The course of an election: it collects promises, picks the winner and, unless the voters elect (R17), swaps the new
 //! term into the manifest (R6).
 
+use super::choice::View;
 use super::recovery::{RECOVERY_REASON, RECOVERY_TIMEOUT};
 use super::{Election, ElectionHandler, Promise, Step, rules};
 use crate::command::{ElectionEnd, Report};
@@ -50,6 +51,11 @@ impl ElectionHandler<'_> {
         let learners_may_win = election.manifest.rule().election == 0 || is_recovery;
         if learners_may_win {
             election.requested.extend(self.nodes.running().cloned());
+        }
+
+        // A transfer names its successor, whatever happened to that node before.
+        if election.prefer.is_none() {
+            election.failed_uploaders = self.failover.peers.failed_uploaders(self.now, self.config.mutant);
         }
 
         self.open(why, Election { declared_lost, ..election });
@@ -241,7 +247,8 @@ impl ElectionHandler<'_> {
     fn elect(&mut self) {
         let Some(election) = &mut self.failover.election else { return };
         let me = &self.config.me.node_id;
-        let Some(new) = election.decide(self.now, me, &self.failover.peers, self.config.mutant) else { return };
+        let view = View { elector: me, peers: &self.failover.peers, nodes: self.nodes, mutant: self.config.mutant };
+        let Some(new) = election.decide(self.now, view) else { return };
 
         // Under a delegation, the voters elect without the bucket. Otherwise only the manifest creates the term.
         match election.delegated.clone() {

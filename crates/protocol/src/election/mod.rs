@@ -1,9 +1,10 @@
 //! Elections (R6, R17), the creation of the first manifest (R1), and recovery from quorum loss (R12).
 //!
-//! `handler` runs an election, and `choice` and `rules` have its decisions. The other submodules cover the rest of a
-//! change of Primary: the elector lock, failure detection, a Primary's request for an election, promises (R2), the
-//! takeover (R4), leadership transfers and the graceful stop.
+//! `handler` runs an election, and `candidates`, `choice` and `rules` have its decisions. The other submodules cover the
+//! rest of a change of Primary: the elector lock, failure detection, a Primary's request for an election, promises (R2),
+//! the takeover (R4), leadership transfers and the graceful stop.
 
+pub(crate) mod candidates;
 mod choice;
 mod creation;
 pub(crate) mod failover;
@@ -73,6 +74,9 @@ pub(crate) struct Election {
     prefer: Option<NodeId>,
     /// The node that is no candidate if the others form a quorum.
     avoid: Option<NodeId>,
+    /// The nodes that were lately replaced because they could not upload. They are no candidates either, if the rest
+    /// still form a quorum.
+    failed_uploaders: BTreeSet<NodeId>,
     started: Millis,
     /// The nodes that get a promise request.
     requested: BTreeSet<NodeId>,
@@ -110,6 +114,7 @@ impl Election {
             manifest,
             prefer,
             avoid,
+            failed_uploaders: BTreeSet::new(),
             started: now,
             retry_at: now,
             promises: BTreeMap::new(),

@@ -1,5 +1,6 @@
 //! A Primary's request for an election through the bucket (section 4): when it is sent, and when it is granted.
 
+use super::candidates::Candidates;
 use super::failover::{ElectionRequest, Failover};
 use super::health::BUCKET_TIMEOUT;
 use super::lock::Lock;
@@ -9,14 +10,16 @@ use crate::command::Command;
 use crate::config::{Config, Millis};
 use crate::delegation::Elections;
 use crate::engine::Engine;
+use crate::manifest::Manifest;
 use crate::message::{Message, TransferReason};
+use crate::mutant::is_mutant;
 use crate::outbox::Outbox;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use netsy_api::ids::{NodeId, Term};
 
-/// A Primary that commits through the bucket requests a transfer once its uploads have failed for this long, even if
-/// its other requests succeed.
+/// A Primary that needs its uploads to take over or to commit requests a transfer once they have failed for this long,
+/// even if its other requests succeed.
 const UPLOAD_FAILURE_TIMEOUT: Millis = 10_000;
 
 impl Primary {
@@ -50,6 +53,26 @@ impl Primary {
         outbox.send(elector, Message::HandOver { term: self.term, to: None, reason });
     }
 
+    /// R33: requests an election if this Primary-elect cannot upload its seal or its tail, although the Elector sees its
+    /// other requests succeed.
+    pub(super) fn request_relief_if_stalled(&mut self, now: Millis, lock: &Lock, config: &Config, outbox: &mut Outbox) {
+        let Some(elector) = lock.elector() else { return };
+        if now < self.next_transfer_request || !self.has_stalled_takeover(now, config) {
+            return;
+        }
+
+        self.next_transfer_request = now + config.settings.heartbeat_interval;
+        let reason = TransferReason::BucketUnreachable;
+        outbox.send(elector, Message::HandOver { term: self.term, to: None, reason });
+    }
+
+    fn has_stalled_takeover(&self, now: Millis, config: &Config) -> bool {
+        if is_mutant!(config.mutant, StalledTakeoverKept) {
+            return false;
+        }
+        !self.replicates() && self.uploads_failing_since.is_some_and(|since| now >= since + UPLOAD_FAILURE_TIMEOUT)
+    }
+
     /// Whether this Primary's requests to object storage have failed for so long that another node should lead.
     fn has_lost_bucket(&self, now: Millis, bucket: &BucketHealth) -> bool {
         let has_lasted = |since: Option<Millis>, period| since.is_some_and(|at| now.saturating_sub(at) >= period);
@@ -58,7 +81,9 @@ impl Primary {
         if only_uploads_commit {
             let all_requests_fail = has_lasted(bucket.failing_since(), BUCKET_TIMEOUT);
             let uploads_fail = has_lasted(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
-            return all_requests_fail || uploads_fail;
+            // The store's client retries for seconds before it reports a failure, and writes wait from the first attempt.
+            let is_write_stuck = self.uploads_failing_since.is_some() && self.is_overdue(now, UPLOAD_FAILURE_TIMEOUT);
+            return all_requests_fail || uploads_fail || is_write_stuck;
         }
 
         // A quorum commits the writes, so only requests other than uploads count: a successor would have to upload the
@@ -117,28 +142,28 @@ impl Engine {
             TransferReason::Refused if self.manifest.elections() == Elections::Voters => self.elect_after_renewal(term),
             TransferReason::Refused => self.election_handler().start(INCOMPLETE_REASON, None, None),
             TransferReason::BucketUnreachable => {
-                let mut other_voters = manifest.voters.iter().filter(|voter| voter.node_id != from);
-                let has_better_voter = other_voters.any(|voter| self.is_known_to_reach_bucket(&voter.node_id));
+                let has_better_node = self.has_relief_for(&from, manifest);
                 // After an outage for all nodes, the bucket may respond here just before it responds to the Primary.
                 // This node's own failed uploads do not count as an outage, because it may be that Primary.
                 let had_recent_outage = !self.bucket.is_stable(self.now);
-                if has_better_voter && wrote_recently && !had_recent_outage {
+                if has_better_node && wrote_recently && !had_recent_outage {
+                    self.failover.peers.record_failed_uploader(from.clone(), self.now);
                     self.election_handler().start("the Primary cannot reach object storage", None, Some(from));
                 }
             }
         }
     }
 
-    /// Whether `node` has had a recent response from object storage. A peer must have reported that lately.
-    fn is_known_to_reach_bucket(&self, node: &NodeId) -> bool {
-        let is_recent = |bucket_age: Option<Millis>| bucket_age.is_some_and(|age| age <= BUCKET_TIMEOUT);
-        if *node == self.config.me.node_id && is_recent(self.bucket.age(self.now)) {
-            return true;
-        }
-
-        let Some((report, received_at)) = self.failover.peers.report_of(node) else { return false };
-        let is_report_fresh = self.now.saturating_sub(*received_at) <= self.config.heartbeat_timeout();
-        is_report_fresh && is_recent(report.bucket_age)
+    /// R33: whether a node other than `primary` may lead, and has had a recent response from object storage. A peer must
+    /// have reported that lately.
+    fn has_relief_for(&self, primary: &NodeId, manifest: &Manifest) -> bool {
+        let candidates = Candidates { manifest, nodes: &self.nodes, mutant: self.config.mutant };
+        let own_report = self.my_report();
+        let reports = self.failover.peers.fresh_reports(self.now, self.config.heartbeat_timeout());
+        reports.chain([&own_report]).any(|report| {
+            let reaches_bucket = report.bucket_age.is_some_and(|age| age <= BUCKET_TIMEOUT);
+            report.process.node_id != *primary && reaches_bucket && candidates.may_relieve(&report.process.voter())
+        })
     }
 
     /// Holds the request of the Primary of `term` for an election until a renewal of the elector lock has shown that

@@ -95,6 +95,13 @@ impl SealHandler<'_> {
     fn on_seal(&mut self, result: BucketResult) -> Result<(), Deposed> {
         self.primary.survives(&result, self.config)?;
 
+        // A Primary that the voters elected serves without its seal.
+        let has_failed = matches!(result, BucketResult::Unknown | BucketResult::Refused(_));
+        if !self.primary.replicates() {
+            let failing_since = self.primary.uploads_failing_since.unwrap_or(self.now);
+            self.primary.uploads_failing_since = has_failed.then_some(failing_since);
+        }
+
         let term = self.primary.term;
         match result {
             BucketResult::Sealed(seal) => self.check_seal(seal.seq),
@@ -385,6 +392,7 @@ impl Engine {
     pub(crate) fn tick_take_over(&mut self) {
         let now = self.now;
         let Some(primary) = &mut self.primary else { return };
+        primary.request_relief_if_stalled(now, &self.failover.lock, &self.config, &mut self.outbox);
         match primary.seal {
             // R18: a Primary that the voters elected writes its term into the manifest before it seals.
             Seal::Announcing { .. } => self.announce_term(),

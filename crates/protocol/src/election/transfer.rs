@@ -3,8 +3,10 @@
 use crate::bucket_health::BucketHealth;
 use crate::command::{Command, Report};
 use crate::config::{Config, Millis};
+use crate::election::candidates::Candidates;
 use crate::election::lock::Lock;
 use crate::engine::Engine;
+use crate::membership::registry::Registry;
 use crate::message::{Message, TransferReason};
 use crate::outbox::Outbox;
 use crate::read::ReadLease;
@@ -58,12 +60,18 @@ pub(crate) struct Transfer {
 }
 
 impl Primary {
-    /// Picks the successor among the replicas that have caught up and are not stopping. If a node is `requested`, no
-    /// other node is picked.
+    /// Picks the successor among the replicas that may lead (R33), have caught up and are not stopping. If a node is
+    /// `requested`, no other node is picked.
     ///
     /// A replica whose state is built comes first, as writes would wait for the build. Then comes a voter, and then the
     /// longest durable log.
-    pub(super) fn successor(&self, requested: Option<&NodeId>, now: Millis, config: &Config) -> Option<NodeId> {
+    pub(super) fn successor(
+        &self,
+        requested: Option<&NodeId>,
+        nodes: &Registry,
+        now: Millis,
+        config: &Config,
+    ) -> Option<NodeId> {
         // Behind a slow link, a replica never reaches `caught_up_index`, which is a recent end of the log. So a
         // requested successor need only have what is committed.
         let required_index = match requested {
@@ -71,8 +79,7 @@ impl Primary {
             None => self.caught_up_index,
         };
 
-        // A learner can win only if the election needs no voter's promise.
-        let learners_may_win = self.manifest.rule().election == 0;
+        let candidates = Candidates { manifest: &self.manifest, nodes, mutant: config.mutant };
         let is_voter = |replica: &ReplicaProgress| self.manifest.is_voter(&replica.process.voter());
         let is_live = |replica: &ReplicaProgress| now.saturating_sub(replica.last_heard) <= config.heartbeat_timeout();
 
@@ -81,7 +88,7 @@ impl Primary {
             .values()
             .filter(|replica| replica.durable >= required_index && !replica.stopping && is_live(replica))
             .filter(|replica| requested.is_none_or(|node| *node == replica.process.node_id))
-            .filter(|replica| is_voter(replica) || learners_may_win)
+            .filter(|replica| candidates.contains(&replica.process.voter()))
             .max_by_key(|&replica| (!replica.building, is_voter(replica), replica.durable, &replica.process.node_id))?;
         Some(best.process.node_id.clone())
     }
@@ -216,12 +223,17 @@ impl Engine {
         if self.lifecycle.transfer.is_some() {
             return self.decline_transfer(Rejection::TransferInProgress);
         }
-        let Some(successor) = primary.successor(to.as_ref(), self.now, &self.config) else {
+        // Waiting does not help if the only replicas in question are learners.
+        let replicas = primary.streams.values().map(|replica| &replica.process.node_id);
+        let in_question: Vec<&NodeId> = replicas.filter(|node| to.as_ref().is_none_or(|to| to == *node)).collect();
+        if let Some(&learner) = in_question.first()
+            && in_question.iter().all(|node| self.nodes.is_held_learner(node))
+        {
+            let rejection = Rejection::Learner(learner.clone());
+            return self.decline_transfer(rejection);
+        }
+        if primary.successor(to.as_ref(), &self.nodes, self.now, &self.config).is_none() {
             return self.decline_transfer(Rejection::NotCaughtUp);
-        };
-        // A Primary votes, so the transfer would promote it.
-        if self.nodes.is_held_learner(&successor) {
-            return self.decline_transfer(Rejection::Learner(successor));
         }
         if !self.can_transfer() {
             return self.decline_transfer(Rejection::NoElector);
@@ -246,7 +258,7 @@ impl Engine {
     /// `stopping` means that the transfer is part of a shutdown.
     pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
         let Some(primary) = &self.primary else { return };
-        let Some(to) = primary.successor(to, self.now, &self.config) else { return };
+        let Some(to) = primary.successor(to, &self.nodes, self.now, &self.config) else { return };
         let end = self.log.end().last_index;
 
         // A successor that the voters elect needs no upload before it serves, so writes pause at once.
@@ -270,7 +282,7 @@ impl Engine {
 
     /// Advances the leadership transfer, or abandons a transfer that takes too long.
     pub(crate) fn tick_transfer(&mut self) {
-        let Some(transfer) = &self.lifecycle.transfer else { return };
+        let Some(transfer) = &self.lifecycle.transfer else { return self.transfer_if_learner() };
         let writes_paused_too_long = transfer.paused && self.now.saturating_sub(transfer.paused_at) >= PAUSE_MAX;
         let has_timed_out = self.now.saturating_sub(transfer.since) >= TRANSFER_TIMEOUT;
         if writes_paused_too_long || has_timed_out {
@@ -280,12 +292,28 @@ impl Engine {
         }
     }
 
+    /// R33: a learner that was elected for its log transfers leadership, once no election needs that log any more.
+    fn transfer_if_learner(&mut self) {
+        let Some(primary) = &self.primary else { return };
+        let candidates = Candidates { manifest: &primary.manifest, nodes: &self.nodes, mutant: self.config.mutant };
+        if !candidates.leads_as_learner(&self.config.me.voter()) || self.now < primary.next_learner_transfer {
+            return;
+        }
+
+        let is_settled = primary.phase == Phase::Ready && primary.change.is_none() && primary.manifest.kept.is_none();
+        let is_being_replaced = self.lifecycle.is_stopping() || self.promised_later_term();
+        if is_settled && !is_being_replaced && self.can_transfer() {
+            self.start_transfer(None, false);
+        }
+    }
+
     /// Resumes writes and read leases after a transfer has timed out. If this node has promised a later term meanwhile,
     /// it is replaced anyway.
     fn abandon_transfer(&mut self) {
         let Some(transfer) = self.lifecycle.transfer.take() else { return };
         if let Some(primary) = &mut self.primary {
             primary.lease = ReadLease::new(self.config.settings.read_lease);
+            primary.next_learner_transfer = self.now + TRANSFER_TIMEOUT;
         }
 
         // A shutdown tries again, as another successor may work. A transfer that a fault triggered needs no action,

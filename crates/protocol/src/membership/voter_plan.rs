@@ -3,6 +3,7 @@
 use crate::command::{BucketCall, Report};
 use crate::config::{Millis, Settings};
 use crate::delegation::Elections;
+use crate::election::candidates::Candidates;
 use crate::engine::Engine;
 use crate::manifest::{Manifest, ProcessId, Recovered, default_member_id};
 use crate::membership::change::ChangeHandler;
@@ -271,7 +272,8 @@ impl ChangeHandler<'_> {
             let last = voters.iter().filter(|v| **v != me).min_by_key(|v| durable(v)).cloned()?;
             voters.retain(|v| *v != last);
         }
-        if !voters.contains(&me) {
+        let candidates = Candidates { manifest, nodes: self.nodes, mutant: self.config.mutant };
+        if !voters.contains(&me) && !candidates.leads_as_learner(&me) {
             if voters.len() >= limit {
                 voters.pop();
             }

@@ -125,6 +125,8 @@ pub(crate) struct Primary {
     /// Since when nodes have been refusing this Primary because they promised a later term, and the greatest such term.
     pub(crate) refused: Option<(Millis, Term)>,
     pub(crate) next_transfer_request: Millis,
+    /// After a failed transfer, a learner that leads accepts writes until this time before it tries again (R33).
+    pub(crate) next_learner_transfer: Millis,
     /// After a report that a later term exists, no chunk starts until this time, or until a manifest read refutes it.
     pub(crate) uploads_paused_until: Millis,
     pub(crate) floor: Option<FloorRound>,
@@ -183,6 +185,7 @@ impl Primary {
             uploads_failing_since: None,
             refused: None,
             next_transfer_request: now,
+            next_learner_transfer: now,
             uploads_paused_until: 0,
             floor: None,
             floor_announced: None,

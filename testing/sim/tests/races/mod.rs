@@ -1,6 +1,7 @@
 //! Races that a script forces, so that they do not depend on a seed.
 
 mod bumps;
+mod candidates;
 mod compactions;
 mod failovers;
 mod keep_alives;

@@ -3,6 +3,7 @@
 
 mod backlogs;
 mod bench;
+mod candidates;
 mod changes;
 mod delegations;
 mod elections;

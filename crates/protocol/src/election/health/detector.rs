@@ -5,6 +5,7 @@ use super::{BUCKET_TIMEOUT, HealthHandler};
 use crate::command::{BucketCall, Report};
 use crate::config::Millis;
 use crate::delegation::Elections;
+use crate::election::candidates::Candidates;
 use crate::manifest::Manifest;
 use crate::message::{Message, NodeReport};
 use crate::outbox::Purpose;
@@ -267,8 +268,7 @@ impl HealthHandler<'_> {
     /// The last Primary to stop empties the voters and releases its read lease. It then accepts no more writes, but may
     /// take long to drain its requests.
     fn has_primary_shut_down_while_others_run(&self, manifest: &Manifest) -> bool {
-        let has_left = manifest.voters.is_empty() && manifest.released == Some(manifest.primary.session);
-        has_left && self.any_node_stays()
+        manifest.is_shut_down() && self.any_node_stays()
     }
 
     /// Whether this node, or a healthy peer, is not shutting down.
@@ -352,7 +352,7 @@ impl HealthHandler<'_> {
         let needed = manifest.rule().election;
         let has_kept_log =
             manifest.kept.as_ref().is_none_or(|keeper| *keeper == me || suspicion.has_response_from(keeper));
-        let can_elect = answered.len() >= needed && has_kept_log;
+        let can_elect = answered.len() >= needed && has_kept_log && self.has_candidate(manifest, &answered);
         if can_elect {
             self.peers.suspicion = None;
             let primary = Some(manifest.primary.node_id.clone());
@@ -372,7 +372,23 @@ impl HealthHandler<'_> {
         // An election would fail, and its promises would keep the remaining voters from following the Primary.
         self.peers.suspicion = None;
         self.peers.quiet_until = self.now + self.config.settings.heartbeat_interval;
+
+        // Where no promise is needed and only learners run, one voter is missing.
+        let needed = if has_kept_log { needed.max(1) } else { needed };
         Some(Verdict::QuorumLost { needed, answered })
+    }
+
+    /// R33: whether a node that may lead is running, given the voters that have `answered`. The node whose log was kept
+    /// may always lead.
+    fn has_candidate(&self, manifest: &Manifest, answered: &[NodeId]) -> bool {
+        if !answered.is_empty() || manifest.kept.is_some() {
+            return true;
+        }
+
+        let candidates = Candidates { manifest, nodes: self.nodes, mutant: self.config.mutant };
+        let reports = self.peers.fresh_reports(self.now, self.config.heartbeat_timeout());
+        let mut running = reports.map(|report| &report.process).chain([&self.config.me]);
+        running.any(|process| candidates.contains(&process.voter()))
     }
 
     /// Whether a commit quorum still hears the suspected Primary, and its heartbeats show that it reaches the bucket.

@@ -11,6 +11,7 @@ use crate::lifecycle::Lifecycle;
 use crate::manifest_view::ManifestView;
 use crate::membership::registry::Registry;
 use crate::message::{Message, NodeReport};
+use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::Outbox;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
@@ -24,6 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const OTHER_ELECTION_WAIT: Millis = 500;
 /// A node is considered cut off from object storage after this long without a successful response.
 pub(crate) const BUCKET_TIMEOUT: Millis = 2_000;
+/// How long elections pass over a node that was replaced because it could not upload.
+const FAILED_UPLOADER_TTL: Millis = 120_000;
 
 /// This node's view of its peers' health.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +49,8 @@ pub(crate) struct Peers {
     checked_at: Millis,
     /// When this process started, or last resumed from a pause.
     resumed_at: Millis,
+    /// When this Elector last replaced each node because it could not upload.
+    failed_uploaders: BTreeMap<NodeId, Millis>,
 }
 
 impl Peers {
@@ -93,13 +98,28 @@ impl Peers {
         self.elected_at = now;
     }
 
+    /// Records that the Primary `node` is being replaced because it cannot upload.
+    pub(crate) fn record_failed_uploader(&mut self, node: NodeId, now: Millis) {
+        self.failed_uploaders.retain(|_, at| now < *at + FAILED_UPLOADER_TTL);
+        self.failed_uploaders.insert(node, now);
+    }
+
+    /// R33: the nodes that lately could not upload. Their promises do not show that, if their other requests succeed.
+    pub(crate) fn failed_uploaders(&self, now: Millis, mutant: Option<Mutant>) -> BTreeSet<NodeId> {
+        if is_mutant!(mutant, FailedUploaderForgotten) {
+            return BTreeSet::new();
+        }
+        let recent = self.failed_uploaders.iter().filter(|(_, at)| now < **at + FAILED_UPLOADER_TTL);
+        recent.map(|(node, _)| node.clone()).collect()
+    }
+
     /// The last report from `node`, and when that report arrived.
     pub(crate) fn report_of(&self, node: &NodeId) -> Option<&(NodeReport, Millis)> {
         self.reports.get(node)
     }
 
     /// The reports that arrived within `timeout`, from nodes whose connection has not broken since.
-    fn fresh_reports(&self, now: Millis, timeout: Millis) -> impl Iterator<Item = &NodeReport> {
+    pub(super) fn fresh_reports(&self, now: Millis, timeout: Millis) -> impl Iterator<Item = &NodeReport> {
         let fresh = self.reports.values().filter(move |(_, received_at)| now.saturating_sub(*received_at) <= timeout);
         fresh.map(|(report, _)| report).filter(|report| !self.is_down(&report.process.node_id))
     }

@@ -17,6 +17,7 @@ use crate::quorum::QuorumRule;
 use crate::read::ReadLease;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::rules::may_empty_voters;
+use crate::replication::streams::ReplicaProgress;
 use netsy_api::ids::{LogIndex, Term};
 
 /// How long a Primary that is shutting down waits for a successor to catch up, and for its own takeover to finish.
@@ -117,7 +118,7 @@ struct Facts {
     log_needed: bool,
     transferring: bool,
     has_successor: bool,
-    /// A replica that is not stopping is connected, and may yet catch up.
+    /// A replica that is not stopping and needs no promotion is connected, and may yet catch up.
     has_replica: bool,
     writes_paused: bool,
     uploads_behind: bool,
@@ -395,12 +396,14 @@ impl Engine {
         let election_needs_voters = primary.manifest.rule().election > 0;
         let election_needs_recovered_log = primary.manifest.kept.is_some();
         let timeout = self.config.heartbeat_timeout();
-        let mut staying_replicas = primary.streams.values().filter(|replica| !replica.stopping);
+        let may_succeed =
+            |replica: &&ReplicaProgress| !replica.stopping && !self.nodes.is_held_learner(&replica.process.node_id);
+        let mut staying_replicas = primary.streams.values().filter(may_succeed);
         Facts {
             primary: Some(primary.phase),
             promised_later_term: self.promised_later_term(),
             log_needed: election_needs_voters || election_needs_recovered_log,
-            has_successor: primary.successor(None, self.now, &self.config).is_some(),
+            has_successor: primary.successor(None, &self.nodes, self.now, &self.config).is_some(),
             has_replica: staying_replicas.any(|replica| self.now.saturating_sub(replica.last_heard) <= timeout),
             uploads_behind: primary.uploaded < primary.committed(),
             uploads_failing: primary.are_uploads_failing(self.now),
