@@ -366,8 +366,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: no snapshot for {{ $value | humanizeDuration }}"
           description: >-
-            More has been written than normally triggers a snapshot (`snapshot.threshold_records`). No data is lost, but
-            an empty node must replay the whole log since the last snapshot, and the object log keeps growing.
+            More has been written than normally triggers a snapshot (`snapshot.threshold_records`).
+            An empty node must replay the whole log since the last snapshot, and the object log keeps growing.
           action: >-
             Find the error in the log of the node that writes snapshots. Restarting that node moves the task to another.
           runbook: docs/runbooks.md#netsysnapshotoverdue

@@ -160,7 +160,7 @@ pub enum StopError {
     #[error("{0}")]
     Failed(String),
     #[error(
-        "this node could not leave the cluster within {limit:?}; writes that were not uploaded are safe in {data_dir}"
+        "this node could not leave the cluster within {limit:?}; keep {data_dir}, because the bucket may lack writes"
     )]
     NotLeft { limit: Duration, data_dir: PathBuf },
     #[error("the registration is not marked as stopped")]

@@ -361,7 +361,7 @@ async fn stop_all(
     if none_runs {
         print_line("no node was running: writes that killed nodes had not uploaded are only in their databases");
     } else {
-        print_line("stopped: the object store has everything");
+        print_line("stopped: the same command starts the cluster again");
     }
     Ok(())
 }

@@ -4,7 +4,6 @@ use crate::cluster::recovery_token::confirmation_token;
 use crate::driver::Driver;
 use netsy_api::ids::NodeId;
 use netsy_peer::DialError;
-use netsy_protocol::manifest::Manifest;
 use netsy_protocol::status::Status;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -174,8 +173,16 @@ impl QuorumLoss {
         let missing = missing.join(", ");
         let has_only_new_databases =
             silent.is_empty() && manifest.election_participants().all(|voter| lost.missing.contains(&voter.node_id));
-        let remedy = if has_only_new_databases && self.signs_of_running(&lost.missing, &silent).is_empty() {
-            remedy_for_discarded_disks(manifest, &lost.missing)
+        let needs_no_disk = manifest.rule().only_object_log() && manifest.kept.is_none();
+        let seem_gone = self.signs_of_running(&lost.missing, &silent).is_empty();
+        let remedy = if seem_gone && has_only_new_databases {
+            let databases = manifest.election_participants().collect();
+            remedy_for_discarded_disks(
+                &lost.missing,
+                &confirmation_token(&manifest.cluster_id, manifest.term, &databases),
+            )
+        } else if seem_gone && needs_no_disk {
+            remedy_for_learners(&lost.missing)
         } else {
             self.remedy(&lost.missing, &silent)
         };
@@ -243,13 +250,23 @@ impl QuorumLoss {
 }
 
 /// Every database that an election needs was replaced, so a recovery has no logs to choose from, and needs no plan.
-fn remedy_for_discarded_disks(manifest: &Manifest, lost: &[NodeId]) -> String {
-    let token = confirmation_token(&manifest.cluster_id, manifest.term, &manifest.election_participants().collect());
+///
+/// The bucket cannot show that it has every write: voters commit without it, and a stopped cluster may resume without it (R21).
+fn remedy_for_discarded_disks(lost: &[NodeId], token: &str) -> String {
     format!(
-        "If their data directories still exist, start the nodes with those. Otherwise `netsy recover --lost {} --confirm \
-         {token}` continues from the bucket. It has every write if every node stopped gracefully with exit status 0, and \
-         may otherwise lack the last writes",
+        "The last acknowledged writes may be only on those disks, even after a graceful stop: if the data directories \
+         still exist, start the nodes with them. Otherwise `netsy recover --lost {} --confirm {token}` continues from the \
+         bucket, and gives up any write that the bucket lacks",
         names(lost).replace(", ", ",")
+    )
+}
+
+/// No election needs a disk, but only learners are running (R33).
+fn remedy_for_learners(missing: &[NodeId]) -> String {
+    format!(
+        "A learner is not elected: start a voting member, with its data directory or an empty one. If none can return, \
+         `netsy recover --lost {}` makes a learner the Primary",
+        names(missing).replace(", ", ",")
     )
 }
 
@@ -360,6 +377,13 @@ mod tests {
         let remedy = remedy_for_n2(&loss);
         assert!(remedy.contains("certificates (peer.crt)") && !advises_recovery(&remedy), "{remedy}");
         assert!(advises_recovery(&loss.remedy(&[n2()], &[])), "n2 runs with another database");
+    }
+
+    #[test]
+    fn a_recovery_without_the_disks_is_never_said_to_keep_every_write() {
+        let remedy = remedy_for_discarded_disks(&[n2()], "token");
+        assert!(remedy.contains("`netsy recover --lost n2 --confirm token`"), "{remedy}");
+        assert!(remedy.contains("may be only on those disks") && !remedy.contains("every write"), "{remedy}");
     }
 
     #[test]

@@ -138,7 +138,7 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     dev.await_line("there is no node dev-9");
     wait_for("the wiped node", async || serves(&url(primary)).await).await;
     assert_eq!(Client::connect(&url(primary)).await.get("k").await.expect("there").value, b"2"[..]);
-    assert!(dev.interrupt("stopped: the object store has everything").success());
+    assert!(dev.interrupt("stopped: the same command starts the cluster again").success());
     // The same command resumes the cluster, even if a node has lost its database.
     std::fs::remove_dir_all(directory.path().join("node-2")).expect("its database");
     let mut dev = Dev::start(directory.path(), &first);

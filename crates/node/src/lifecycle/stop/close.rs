@@ -101,7 +101,10 @@ impl Node {
             return Exit::Stopped;
         }
 
-        let what = if has_peers { "the cluster no longer needs this node" } else { "object storage has everything" };
+        // A node without peers may be cut off from voters whose writes the bucket lacks, so only the manifest can tell.
+        let manifest = self.0.driver.status().manifest;
+        let was_last = manifest.is_some_and(|manifest| manifest.is_left_to_bucket_by(&self.0.config.node_id));
+        let what = if was_last { "object storage has everything" } else { "the cluster no longer needs this node" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
     }

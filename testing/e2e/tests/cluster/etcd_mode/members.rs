@@ -132,6 +132,7 @@ pub async fn recover_without_disks(servers: &mut [Server]) {
     eventually("the command", || servers.iter().any(|server| advice_of(server).is_some())).await;
 
     let (server, advice) = servers.iter().find_map(|server| Some((server, advice_of(server)?))).unwrap();
+    assert!(advice.contains("writes may be only on those disks"), "{advice}");
     server.command(&[&printed_command(&advice, "recover")[..], &["--endpoints", server.address()]].concat()).unwrap();
     for server in servers {
         server.await_ready().await;
