@@ -172,7 +172,8 @@ impl Run<'_, '_> {
     async fn extend(&mut self) -> Result<BackupState> {
         self.done.copied.gap = None;
         let source = self.copier.source;
-        let previous = self.head.state.as_ref();
+        let previous = self.head.state.clone();
+        let previous = previous.as_ref();
         let catalog = source.catalog().await?;
         if let Some(previous) = previous {
             self.check_history(&catalog, previous).await?;

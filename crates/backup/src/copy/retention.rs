@@ -41,7 +41,7 @@ pub(super) async fn expire_before_copy(
     }
 
     let source_end = async { source.end_of(&source.catalog().await.ok()?).await.ok() };
-    let source_end = source_end.await.map(|(_, end)| end).unwrap_or_default();
+    let source_end = source_end.await.map(|end| end.at).unwrap_or_default();
     expire(head, source, source_end, retention).await.ok()?
 }
 
