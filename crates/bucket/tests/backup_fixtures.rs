@@ -19,8 +19,12 @@ const PLACEHOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/b
 const DETAILED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3-details.json");
 const REPLICATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3-replication.json");
 const REPLICATION: Replication = Replication { quorum: 0, copies_min: 3, voters_elect: Some(true) };
-const DETAILS: BackupDetails =
-    BackupDetails { cluster_uid: Some(ClusterIdentity(0xabc)), retention_ms: Some(86_400_000), replication: None };
+const DETAILS: BackupDetails = BackupDetails {
+    cluster_uid: Some(ClusterIdentity(0xabc)),
+    retention_ms: Some(86_400_000),
+    replication: None,
+    location: None,
+};
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// A compaction to revision 1, then a bump that claims to follow `from`.
