@@ -73,7 +73,8 @@ async fn a_full_target_deletes_old_points_and_keeps_its_latest_state() {
     for write in [BucketOp::Create, BucketOp::Swap] {
         store.inject(write, "", 0, u64::MAX, BucketFault::Refused);
     }
-    back_up(retention).await.unwrap_err();
+    let failure = back_up(retention).await.unwrap_err().to_string();
+    assert!(failure.starts_with(&store.describe()) && failure.contains("a shorter --retention"), "{failure}");
     assert!(store.get(&first_chunk).await.unwrap().is_none());
     assert_eq!(latest().await, 2);
 

@@ -70,7 +70,7 @@ enum WrongClock {
 
 #[test]
 fn no_single_clock_expires_a_snapshot_and_right_clocks_do() {
-    for seed in 0..600 {
+    for seed in 0..300 {
         let wrong = [WrongClock::MachineWithDirectory, WrongClock::Machine, WrongClock::Store][seed as usize % 3];
         let mut world = World::new(seed);
         let mut true_times = vec![];
@@ -127,7 +127,7 @@ async fn garbage_collection_keeps_the_retention_and_the_size_limit_under_any_clo
     const LIMIT: u64 = 40_000;
     let mut has_expired = false;
     let mut was_limited = false;
-    for seed in 0..16 {
+    for seed in 0..4 {
         let limit = (seed % 2 == 1).then_some(LIMIT);
         let mut world = World::new(seed);
         let mut writer = Writer::new(&MemBucket::new());

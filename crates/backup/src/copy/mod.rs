@@ -25,6 +25,7 @@ use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
 use netsy_bucket::control::placeholder::{BackupState, ClusterObject};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::LogPoint;
+use netsy_bucket::read::ReadError;
 use tokio::sync::Mutex;
 
 /// What a run of [`backup`] added.
@@ -78,6 +79,27 @@ pub struct BackedUp {
 ///
 /// The caller must report [`Copied::describe_gap`] and [`Timeline::require_not_moved`].
 pub async fn backup(
+    source: &Timeline,
+    target: KeyedBucket,
+    retention: Option<Retention>,
+    verification: Verification,
+) -> Result<BackedUp> {
+    let name = target.describe();
+    run_once(source, target, retention, verification).await.map_err(|error| explain_failed_write(error, name))
+}
+
+/// A store's error does not say which of the two buckets it is from. Only the target is written to.
+fn explain_failed_write(error: Error, target: String) -> Error {
+    let is_write = |op| matches!(op, "create" | "swap");
+    match error {
+        Error::Read(ReadError::Store(error)) if is_write(error.op) => {
+            Error::unusable(target, format_args!("{error}. If it is full, enlarge it or pass a shorter --retention"))
+        }
+        other => other,
+    }
+}
+
+async fn run_once(
     source: &Timeline,
     target: KeyedBucket,
     retention: Option<Retention>,
