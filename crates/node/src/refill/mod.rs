@@ -325,10 +325,6 @@ impl Refiller {
         }
 
         if moved_here.is_some() {
-            // Once the bucket is unblocked, every task must know that it has no snapshot yet.
-            if let Some(written) = bucket.newest() {
-                store.observe(&written);
-            }
             tracing::info!(event = "new_bucket_begun", "wrote the manifest to the new bucket; a snapshot follows");
             return Ok(true);
         }
