@@ -66,7 +66,7 @@ impl SourceFacts {
 /// Whether a source's last state is its cluster's latest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Currency {
-    /// It is a copy of one moment, which the operator has chosen by naming it.
+    /// It is a copy of one moment, such as a backup's run or a cluster's stop, which the operator has chosen by naming it.
     Copy,
     /// It has every write that was acknowledged before it was opened.
     Complete,

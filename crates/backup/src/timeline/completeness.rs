@@ -40,6 +40,8 @@ pub(crate) struct Claims {
     records_end: bool,
     /// The manifest lets no write be acknowledged before it is uploaded.
     pub(crate) has_every_write: bool,
+    /// The end of the longest log, if the Primary and every voter have recorded a graceful stop.
+    log_end_at_stop: Option<LogIndex>,
     complete_until: Option<UnixMillis>,
     /// A healthy cluster keeps `complete_until` recent.
     is_renewed: bool,
@@ -93,6 +95,7 @@ impl Claims {
                     reach: Some(LogReach::from(&state.end)),
                     records_end: true,
                     has_every_write: false,
+                    log_end_at_stop: None,
                     complete_until: Some(state.taken_at),
                     is_renewed: false,
                     usage: Usage::Unknown,
@@ -123,6 +126,7 @@ impl Claims {
             reach,
             records_end: manifest.is_some() || reach.is_some(),
             has_every_write,
+            log_end_at_stop: None,
             complete_until: if has_every_write { Some(read_at) } else { recorded },
             is_renewed: recorded.is_some()
                 || manifest.is_some_and(|manifest| manifest.feature_level() >= CompleteUntil::LEVEL),
@@ -199,6 +203,13 @@ impl Timeline {
         Err(crate::error::Error::unusable(self.name(), reason))
     }
 
+    /// Whether its cluster has stopped gracefully, and the log has every entry that a voter then had. Voters that keep
+    /// their votes may since have started again without the bucket.
+    pub async fn is_complete_until_stop(&self) -> Result<bool> {
+        let Some(log_end) = self.claims.log_end_at_stop else { return Ok(false) };
+        Ok(self.last_entry().await?.index >= log_end)
+    }
+
     /// What [`Self::open_incomplete`] and the reads since then have found missing at the end of the log.
     pub fn shortfall(&self) -> Option<String> {
         self.shortfall.lock().clone()
@@ -213,6 +224,12 @@ impl Timeline {
             let read = retried(bucket, || bucket.get(&object.key)).await?;
             registrations.extend(read.and_then(|read| Registration::from_json(&read.bytes).ok()));
         }
+
+        let log_end = |database: &Incarnation| {
+            registrations.iter().find(|registration| registration.incarnation == *database)?.log_end_at_stop()
+        };
+        let log_ends: Option<Vec<_>> = self.claims.databases.iter().map(log_end).collect();
+        self.claims.log_end_at_stop = log_ends.and_then(|ends| ends.into_iter().max());
 
         registrations.sort_by_key(|registration| registration.stopped);
         if let Some(location) = registrations.iter().find_map(Registration::probed_store) {

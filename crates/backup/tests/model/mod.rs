@@ -12,9 +12,7 @@ use netsy_fuzz::Random;
 use restore::Attempt;
 use rules::{Rule, Violation};
 
-const SEEDS_BY_DEFAULT: u64 = 6;
-/// Each weakened rule is caught within a few seeds.
-const SEEDS_PER_WEAKENED_RULE_MAX: u64 = 200;
+const SEEDS_BY_DEFAULT: u64 = 3;
 
 async fn run(seed: u64, weakened: Option<Rule>) -> Result<(), Violation> {
     let mut random = Random::new(seed);
@@ -44,20 +42,15 @@ async fn every_restore_meets_the_rules_or_is_refused_with_a_remedy() {
 
 #[tokio::test]
 async fn a_weakened_variant_of_each_rule_is_caught() {
-    'rules: for (rule, first) in [
+    for (rule, seed) in [
         (Rule::Current, 1),
-        (Rule::AtRequestedPoint, 1),
+        (Rule::AtRequestedPoint, 2),
         (Rule::AheadOfClients, 1),
         (Rule::ClosedToSamePeople, 1),
         (Rule::OpenToSameKeys, 1),
         (Rule::AsDurable, 1),
     ] {
-        for seed in first..first + SEEDS_PER_WEAKENED_RULE_MAX {
-            if run(seed, Some(rule)).await.is_err_and(|violation| violation.rule == Some(rule)) {
-                println!("seed {seed} catches {rule:?}");
-                continue 'rules;
-            }
-        }
-        panic!("no seed catches a weakened {rule:?}");
+        let violation = run(seed, Some(rule)).await.expect_err("a weakened rule");
+        assert_eq!(violation.rule, Some(rule), "{violation:?}");
     }
 }

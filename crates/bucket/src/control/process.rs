@@ -2,7 +2,7 @@
 
 use crate::control::extras;
 use crate::control::manifest::{ElectorLock, Registration};
-use netsy_api::ids::{Incarnation, Session};
+use netsy_api::ids::{Incarnation, LogIndex, Session};
 use serde::{Deserialize, Serialize};
 
 /// The process of one start of a database.
@@ -16,6 +16,13 @@ pub(crate) struct Process {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WrappingKeys {
     names: Vec<String>,
+    start: String,
+}
+
+/// The end of a database's log when one of its starts stopped.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoppedLog {
+    last_index: LogIndex,
     start: String,
 }
 
@@ -114,6 +121,18 @@ impl Registration {
     /// See [`Self::has_probed`].
     pub fn set_probed(&mut self, store: &str) {
         extras::PROBED_STORE.set(&mut self.extra, &store.to_owned());
+    }
+
+    /// The last entry that the node had when it stopped. `None` unless the registered process has recorded its own stop.
+    pub fn log_end_at_stop(&self) -> Option<LogIndex> {
+        let recorded = extras::STOPPED_LOG.get(&self.extra)?;
+        (self.stopped && recorded.start == self.start()).then_some(recorded.last_index)
+    }
+
+    /// See [`Self::log_end_at_stop`].
+    pub fn set_log_end_at_stop(&mut self, last_index: LogIndex) {
+        let recorded = StoppedLog { last_index, start: self.start() };
+        extras::STOPPED_LOG.set(&mut self.extra, &recorded);
     }
 
     /// Fingerprints of the CAs that the node trusted when it last started.

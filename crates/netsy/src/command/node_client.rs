@@ -290,8 +290,16 @@ impl NodeArgs {
                 Err(_) => problems.push(format!("{endpoint}: no response within {CONNECT_TIMEOUT:?}")),
             }
         }
-        bail!("no node responds: {}; set --endpoints to a running node", problems.join("; "))
+        bail!(NoNodeResponds { problems: problems.join("; ") })
     }
+}
+
+/// None of the endpoints could be reached.
+#[derive(Debug, thiserror::Error)]
+#[error("no node responds: {problems}; set --endpoints to a running node")]
+pub struct NoNodeResponds {
+    /// What happened at each endpoint.
+    pub problems: String,
 }
 
 /// Formats the end of a log.

@@ -15,7 +15,7 @@ use crate::host::random::nonce;
 use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, record_outcome};
 use futures::TryFutureExt;
-use netsy_api::ids::{ChunkSeq, Incarnation, NodeId, Nonce};
+use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce};
 use netsy_bucket::control::manifest as stored;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::reach::LogReach;
@@ -38,8 +38,8 @@ const CACHED_VERSIONS_MAX: usize = 8;
 
 /// What [`ControlCalls`] needs from the driver.
 pub(crate) trait ControlEvents: Sync {
-    /// Whether the local log has any entry.
-    fn has_entries(&self) -> bool;
+    /// The last entry of the local log, whether or not it is durable or committed.
+    fn log_end(&self) -> LogIndex;
     /// Whether the log of any node that takes part in this node's election has an entry.
     fn has_promiser_with_entries(&self) -> bool;
     /// Whether this node has known no Primary for longer than a failover takes.
@@ -127,7 +127,8 @@ impl ControlCalls {
             BucketCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock, driver).await,
             BucketCall::ListNodes => self.list_nodes(driver).await,
             BucketCall::MarkStopped { node_id, incarnation } => {
-                mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| BucketResult::Done)
+                let log_end = (incarnation == self.registry.me.incarnation).then(|| driver.log_end());
+                mark_stopped(&self.registry.store, &node_id, incarnation, log_end).await.map(|()| BucketResult::Done)
             }
             BucketCall::TestWrite => self.rewrite_own_registration().await.map(|_| BucketResult::Done),
             BucketCall::LoadLog | BucketCall::CreateSeal { .. } | BucketCall::CheckSeal { .. } => {
@@ -201,12 +202,12 @@ impl ControlCalls {
         }
 
         // A node without data cannot tell whether this is the right bucket, so it needs a majority of its configured peers.
-        if !driver.has_entries() && !self.founders.are_present(registry, peers, is_new_cluster).await {
+        if !driver.log_end() > LogIndex(0) && !self.founders.are_present(registry, peers, is_new_cluster).await {
             return false;
         }
 
         // With `keep_vote_on_stop` and data, an earlier process of this node may have agreed to resume from the disks.
-        let may_have_agreed = self.keeps_vote && driver.has_entries();
+        let may_have_agreed = self.keeps_vote && driver.log_end() > LogIndex(0);
         match founding::may_resume(registry, peers, may_have_agreed).await {
             Ok(may_resume) => may_resume,
             Err(wrong_bucket) => {
@@ -219,7 +220,7 @@ impl ControlCalls {
     /// Reads and caches the manifest. `None` means that no cluster exists yet, so the engine may create it.
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<ClusterState>, StartError> {
         // Check before the read, because a cluster may be created during it.
-        let cluster_exists = self.registry.manifest().is_some() || driver.has_entries();
+        let cluster_exists = self.registry.manifest().is_some() || driver.log_end() > LogIndex(0);
         let stored = self.registry.store.read_versioned().await?;
         if stored.is_none() && cluster_exists {
             // If the manifest were reported as absent, the Elector would create a new cluster with itself as the only
@@ -250,7 +251,7 @@ impl ControlCalls {
         driver: &dyn ControlEvents,
     ) -> Result<BucketResult, StartError> {
         let store = &self.registry.store;
-        let has_old_disk = driver.has_entries() || driver.has_promiser_with_entries();
+        let has_old_disk = driver.log_end() > LogIndex(0) || driver.has_promiser_with_entries();
         let mut replaced = None;
         let mut encryption = None;
         let mut new_log = None;
@@ -515,11 +516,12 @@ fn displaced(incarnation: Incarnation, boot: u64, other: &Registration) -> Optio
 }
 
 /// Marks a node's registration as stopped if it still names the database `incarnation`, and retries a lost compare-and-swap.
-/// Keeps the nonce, by which the owning process recognizes its registration.
+/// Keeps the nonce, by which the owning process recognizes its registration. Only that process knows its `log_end`.
 pub(crate) async fn mark_stopped(
     store: &ManifestStore,
     node_id: &NodeId,
     incarnation: Incarnation,
+    log_end: Option<LogIndex>,
 ) -> Result<(), StartError> {
     while let Some((current, version)) = store.registration(node_id).await? {
         let is_other_database = current.incarnation != incarnation;
@@ -529,6 +531,9 @@ pub(crate) async fn mark_stopped(
 
         let mut stopped = current;
         stopped.stop(unix_millis());
+        if let Some(log_end) = log_end {
+            stopped.set_log_end_at_stop(log_end);
+        }
 
         // The reach is how far the object log is known to extend. Recording it lets a later start notice missing chunks.
         if let Some(reach) = store.reach() {

@@ -1,8 +1,8 @@
 //! Asks a running cluster whether the source of a restore has every write that it has acknowledged.
 
-use crate::command::node_client::NodeArgs;
+use crate::command::node_client::{NoNodeResponds, NodeArgs};
 use crate::command::node_connection::{CallError, Connected};
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use futures::FutureExt;
 use futures::future::select_ok;
 use netsy_api::etcdserverpb::{RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse};
@@ -27,7 +27,7 @@ const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Saves a member's snapshot in an unnamed file, because a bbolt file cannot be read front to back.
 pub async fn download(name: &str, node: &NodeArgs, progress: &Progress) -> anyhow::Result<RestoreSource> {
-    let member = node.connect().await?;
+    let member = node.connect().await.map_err(without_advice)?;
     let currency = confirm_revision(&member).await?;
 
     let no_space =
@@ -46,6 +46,14 @@ pub async fn download(name: &str, node: &NodeArgs, progress: &Progress) -> anyho
         add_status(&mut source, node).await?;
     }
     Ok(source)
+}
+
+/// `netsy restore` takes no `--endpoints`, so it must not advise them.
+fn without_advice(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<NoNodeResponds>() {
+        Ok(unreachable) => anyhow!("no node responds: {}", unreachable.problems),
+        Err(other) => other,
+    }
 }
 
 /// A member serves its snapshot even without a quorum, but no linearizable read.
@@ -96,18 +104,19 @@ pub async fn await_uploads(source: &RestoreSource, node: &NodeArgs, progress: &P
     let unconfirmed = |why: String| {
         Ok(Currency::Doubtful(format!("its cluster acknowledges writes before it uploads them, and {why}")))
     };
-    let urls = source.timeline().map(|timeline| timeline.client_urls()).unwrap_or_default();
-    let cluster_uid = source.timeline().and_then(|timeline| timeline.cluster_uid());
+    let Some(timeline) = source.timeline() else { return Ok(source.facts.currency.clone()) };
+    let urls = timeline.client_urls();
     if urls.is_empty() {
         return unconfirmed("it names no node to ask".to_owned());
     }
 
     progress.begin("asking the cluster for its last write");
     let members = urls.iter().take(ASKED_URLS_MAX).map(|url| node.for_member(std::slice::from_ref(url)));
-    let requests = members.map(|member| commit_index(member, cluster_uid).boxed_local());
+    let requests = members.map(|member| commit_index(member, timeline.cluster_uid()).boxed_local());
     let committed = match select_ok(requests).await {
         Ok((committed, _)) => committed,
-        Err(error) => return unconfirmed(format!("no node confirms its last write ({error:#})")),
+        Err(_) if timeline.is_complete_until_stop().await? => return Ok(Currency::Copy),
+        Err(error) => return unconfirmed(format!("no node confirms its last write ({:#})", without_advice(error))),
     };
 
     progress.begin("waiting for the cluster's uploads");

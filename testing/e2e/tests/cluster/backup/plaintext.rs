@@ -87,7 +87,7 @@ async fn the_plaintext_history_of_a_converted_cluster_is_not_copied() {
     assert!(back_up("", &new).is_err());
     assert!(back_up(&key, &new).unwrap_err().contains("an encrypted snapshot"));
     let refused = run(&["restore", "--from", &store, "--at", &first, "--to", &text(&fork)]).unwrap_err();
-    assert!(refused.contains("--decrypt"), "{refused}");
+    assert!(refused.contains("needs the wrapping key"), "{refused}");
 
     let running = format!("http://{}", source.node(1).address());
     let refused = run(&["restore", "--from", &running, "--to", &text(&fork)]).unwrap_err();

@@ -1,8 +1,10 @@
 //! Restores from etcd snapshots, running members and data directories.
 
 use super::*;
+use crate::cluster::etcd_mode::members::Members;
 use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest};
 use netsy_e2e::ops::put;
+use netsy_e2e::{Server, eventually};
 use netsy_harness::Process;
 
 pub(super) async fn save_snapshot(client: &Client, path: &Path) {
@@ -169,4 +171,27 @@ async fn a_killed_restore_starts_no_cluster_and_can_be_run_again() {
     run(&args).unwrap();
     target.start().await;
     assert_eq!(keys_at(&target.node(1).client().await, 0).await, keys);
+}
+
+#[tokio::test]
+async fn members_that_keep_their_votes_vouch_for_their_bucket_only_with_a_graceful_stop() {
+    let mut members = Members::new(3, "http", &[]);
+    members.start().await;
+    members.await_voters(3).await;
+    let bucket = members.storage().1;
+
+    members.servers[0].client().await.put("key", "").await;
+    for server in &mut members.servers {
+        server.stop().await;
+    }
+    assert!(restore_into(&Nodes::new(1, ""), &bucket, &[]).unwrap().contains("Restored 1 key "));
+
+    members.start().await;
+    members.servers[0].client().await.put("later", "").await;
+    let is_running = |path: &PathBuf| read_json(path)["stopped"] == false;
+    let registrations = Path::new(bucket.trim_start_matches("file://")).join("nodes");
+    eventually("a start to be registered", || files(&registrations).iter().any(is_running)).await;
+    members.servers.iter_mut().for_each(Server::kill);
+    let refused = restore_into(&Nodes::new(1, ""), &bucket, &[]).unwrap_err();
+    assert!(refused.contains("--allow-stale") && !refused.contains("--endpoints"), "{refused}");
 }
