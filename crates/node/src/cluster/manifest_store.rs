@@ -325,7 +325,9 @@ impl ManifestStore {
     /// lacks the log and has lost nothing.
     pub(crate) fn awaits_snapshot(&self) -> bool {
         let is_recorded = self.newest.lock().as_ref().is_some_and(ClusterManifest::awaits_snapshot);
-        is_recorded && !self.has_seen_first_snapshot.load(Ordering::Relaxed)
+        // A node may begin to use the new bucket before it has adopted that bucket's manifest.
+        let is_unknown = self.guard.destination().is_some_and(|destination| destination.number > self.moves());
+        (is_recorded || is_unknown) && !self.has_seen_first_snapshot.load(Ordering::Relaxed)
     }
 
     /// Ends [`Self::awaits_snapshot`]. The next write of the manifest records that.
