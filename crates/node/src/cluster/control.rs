@@ -40,6 +40,9 @@ const CACHED_VERSIONS_MAX: usize = 8;
 pub(crate) trait ControlEvents: Sync {
     /// The last entry of the local log, whether or not it is durable or committed.
     fn log_end(&self) -> LogIndex;
+    fn has_entries(&self) -> bool {
+        self.log_end() > LogIndex(0)
+    }
     /// Whether the log of any node that takes part in this node's election has an entry.
     fn has_promiser_with_entries(&self) -> bool;
     /// Whether this node has known no Primary for longer than a failover takes.
@@ -202,12 +205,12 @@ impl ControlCalls {
         }
 
         // A node without data cannot tell whether this is the right bucket, so it needs a majority of its configured peers.
-        if !driver.log_end() > LogIndex(0) && !self.founders.are_present(registry, peers, is_new_cluster).await {
+        if !driver.has_entries() && !self.founders.are_present(registry, peers, is_new_cluster).await {
             return false;
         }
 
         // With `keep_vote_on_stop` and data, an earlier process of this node may have agreed to resume from the disks.
-        let may_have_agreed = self.keeps_vote && driver.log_end() > LogIndex(0);
+        let may_have_agreed = self.keeps_vote && driver.has_entries();
         match founding::may_resume(registry, peers, may_have_agreed).await {
             Ok(may_resume) => may_resume,
             Err(wrong_bucket) => {
@@ -220,7 +223,7 @@ impl ControlCalls {
     /// Reads and caches the manifest. `None` means that no cluster exists yet, so the engine may create it.
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<ClusterState>, StartError> {
         // Check before the read, because a cluster may be created during it.
-        let cluster_exists = self.registry.manifest().is_some() || driver.log_end() > LogIndex(0);
+        let cluster_exists = self.registry.manifest().is_some() || driver.has_entries();
         let stored = self.registry.store.read_versioned().await?;
         if stored.is_none() && cluster_exists {
             // If the manifest were reported as absent, the Elector would create a new cluster with itself as the only
@@ -251,7 +254,7 @@ impl ControlCalls {
         driver: &dyn ControlEvents,
     ) -> Result<BucketResult, StartError> {
         let store = &self.registry.store;
-        let has_old_disk = driver.log_end() > LogIndex(0) || driver.has_promiser_with_entries();
+        let has_old_disk = driver.has_entries() || driver.has_promiser_with_entries();
         let mut replaced = None;
         let mut encryption = None;
         let mut new_log = None;
