@@ -138,6 +138,11 @@ impl BucketHealth {
         self.last_success.map(|at| now.saturating_sub(at))
     }
 
+    /// Whether only a write can show that this node can use the bucket, as after one has failed.
+    pub(crate) fn are_writes_in_doubt(&self) -> bool {
+        self.in_doubt_since.is_some()
+    }
+
     pub(crate) fn is_failing(&self) -> bool {
         self.failing_since.is_some()
     }
@@ -180,6 +185,7 @@ mod tests {
         health.record_upload_failure(1_000);
         health.record_read(1_500);
         assert!(!health.is_test_due(1_500) && health.is_test_due(2_000));
+        assert!(health.are_writes_in_doubt());
 
         health.record(2_000, Access::TestWrite, &BucketResult::Refused("403".to_owned()));
         health.record_read(6_000);
@@ -187,6 +193,7 @@ mod tests {
 
         health.record(6_000, Access::TestWrite, &BucketResult::Done);
         assert!(!health.is_unreachable(6_000) && !health.is_failing() && !health.is_test_due(7_500));
+        assert!(!health.are_writes_in_doubt());
     }
 
     #[test]

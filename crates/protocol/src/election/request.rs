@@ -82,7 +82,8 @@ impl Primary {
             let all_requests_fail = has_lasted(bucket.failing_since(), BUCKET_TIMEOUT);
             let uploads_fail = has_lasted(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
             // The store's client retries for seconds before it reports a failure, and writes wait from the first attempt.
-            let is_write_stuck = self.uploads_failing_since.is_some() && self.is_overdue(now, UPLOAD_FAILURE_TIMEOUT);
+            let has_failure = self.uploads_failing_since.is_some() || bucket.are_writes_in_doubt();
+            let is_write_stuck = has_failure && self.is_overdue(now, UPLOAD_FAILURE_TIMEOUT);
             return all_requests_fail || uploads_fail || is_write_stuck;
         }
 
