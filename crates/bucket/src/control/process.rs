@@ -126,7 +126,7 @@ impl Registration {
     /// The last entry that the node had when it stopped. `None` unless the registered process has recorded its own stop.
     pub fn log_end_at_stop(&self) -> Option<LogIndex> {
         let recorded = extras::STOPPED_LOG.get(&self.extra)?;
-        (self.stopped && recorded.start == self.start()).then_some(recorded.last_index)
+        (recorded.start == self.start()).then_some(recorded.last_index)
     }
 
     /// See [`Self::log_end_at_stop`].

@@ -15,7 +15,7 @@ use crate::host::random::nonce;
 use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, record_outcome};
 use futures::TryFutureExt;
-use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce};
+use netsy_api::ids::{ChunkSeq, Incarnation, NodeId, Nonce};
 use netsy_bucket::control::manifest as stored;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::reach::LogReach;
@@ -38,11 +38,8 @@ const CACHED_VERSIONS_MAX: usize = 8;
 
 /// What [`ControlCalls`] needs from the driver.
 pub(crate) trait ControlEvents: Sync {
-    /// The last entry of the local log, whether or not it is durable or committed.
-    fn log_end(&self) -> LogIndex;
-    fn has_entries(&self) -> bool {
-        self.log_end() > LogIndex(0)
-    }
+    /// Whether the local log has any entry.
+    fn has_entries(&self) -> bool;
     /// Whether the log of any node that takes part in this node's election has an entry.
     fn has_promiser_with_entries(&self) -> bool;
     /// Whether this node has known no Primary for longer than a failover takes.
@@ -130,8 +127,7 @@ impl ControlCalls {
             BucketCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock, driver).await,
             BucketCall::ListNodes => self.list_nodes(driver).await,
             BucketCall::MarkStopped { node_id, incarnation } => {
-                let log_end = (incarnation == self.registry.me.incarnation).then(|| driver.log_end());
-                mark_stopped(&self.registry.store, &node_id, incarnation, log_end).await.map(|()| BucketResult::Done)
+                mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| BucketResult::Done)
             }
             BucketCall::TestWrite => self.rewrite_own_registration().await.map(|_| BucketResult::Done),
             BucketCall::LoadLog | BucketCall::CreateSeal { .. } | BucketCall::CheckSeal { .. } => {
@@ -519,12 +515,11 @@ fn displaced(incarnation: Incarnation, boot: u64, other: &Registration) -> Optio
 }
 
 /// Marks a node's registration as stopped if it still names the database `incarnation`, and retries a lost compare-and-swap.
-/// Keeps the nonce, by which the owning process recognizes its registration. Only that process knows its `log_end`.
+/// Keeps the nonce, by which the owning process recognizes its registration.
 pub(crate) async fn mark_stopped(
     store: &ManifestStore,
     node_id: &NodeId,
     incarnation: Incarnation,
-    log_end: Option<LogIndex>,
 ) -> Result<(), StartError> {
     while let Some((current, version)) = store.registration(node_id).await? {
         let is_other_database = current.incarnation != incarnation;
@@ -534,9 +529,6 @@ pub(crate) async fn mark_stopped(
 
         let mut stopped = current;
         stopped.stop(unix_millis());
-        if let Some(log_end) = log_end {
-            stopped.set_log_end_at_stop(log_end);
-        }
 
         // The reach is how far the object log is known to extend. Recording it lets a later start notice missing chunks.
         if let Some(reach) = store.reach() {

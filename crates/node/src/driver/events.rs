@@ -195,8 +195,8 @@ impl LoadEvents for Driver {
 }
 
 impl ControlEvents for Driver {
-    fn log_end(&self) -> LogIndex {
-        self.status().end
+    fn has_entries(&self) -> bool {
+        self.status().end > LogIndex(0)
     }
 
     fn has_promiser_with_entries(&self) -> bool {

@@ -62,7 +62,7 @@ impl<'a> Removal<'a> {
             return Ok(false);
         }
 
-        mark_stopped(self.store, voter, registered.incarnation, None).await?;
+        mark_stopped(self.store, voter, registered.incarnation).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(true)
     }

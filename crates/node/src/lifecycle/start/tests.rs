@@ -266,7 +266,7 @@ async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped(
     let registered = async || elector.registration(node).await.expect("read").expect("registered").0;
     let marked = async {
         wait_for("the second registration", async || registered().await.boot >= 2).await;
-        mark_stopped(&elector, node, first, None).await.expect("marked");
+        mark_stopped(&elector, node, first).await.expect("marked");
         // Unlike the mark, a member call also changes the nonce.
         elector.amend(node, |own| own.peer_urls = vec!["http://updated:2380".to_owned()]).await.expect("updated");
         assert!(registered().await.stopped);

@@ -3,6 +3,7 @@
 pub(crate) mod close;
 
 use crate::api::{Components, Node};
+use crate::cluster::Registry;
 use crate::error::{Ended, StartError, StopError, Unavailable};
 use crate::host::{blocking, failpoint};
 use crate::lifecycle::start::database::quarantine_database;
@@ -71,11 +72,28 @@ impl Node {
             () = tokio::time::sleep(STOP_GRACE) => Err(StopError::NotDeregistered),
         };
 
+        let may_record = driver.stops_as_voter() && !driver.lacks_bucket();
+        if may_record && let Ok(Err(error)) = tokio::time::timeout(MARK_TIMEOUT, self.record_log_end()).await {
+            tracing::debug!(%error, "could not record the end of the log in the registration");
+        }
+
         // The cluster may be moving because this store is dead.
         if let Ok(Err(error)) = tokio::time::timeout(MARK_TIMEOUT, moves::mark_stop(&self.0)).await {
             tracing::debug!(%error, "could not record the pending move in the bucket");
         }
         departed
+    }
+
+    /// Lets a restore see whether the bucket has all of this voter's entries. The registration is not marked as stopped, or
+    /// the Primary would take the vote.
+    async fn record_log_end(&self) -> Result<(), StartError> {
+        let Registry { me, store, .. } = &*self.0.registry;
+        let Some((mut own, version)) = store.registration(&me.node_id).await? else { return Ok(()) };
+        if own.names_process(me.incarnation, me.session) {
+            own.set_log_end_at_stop(self.0.driver.status().end);
+            store.swap_registration(Some(&version), &own).await?;
+        }
+        Ok(())
     }
 
     /// Stops the node immediately, even if work is unfinished.

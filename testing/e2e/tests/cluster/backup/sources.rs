@@ -188,7 +188,7 @@ async fn members_that_keep_their_votes_vouch_for_their_bucket_only_with_a_gracef
 
     members.start().await;
     members.servers[0].client().await.put("later", "").await;
-    let is_running = |path: &PathBuf| read_json(path)["stopped"] == false;
+    let is_running = |path: &PathBuf| read_json(path)["stopped_log"]["start"] != read_json(path)["process"]["start"];
     let registrations = Path::new(bucket.trim_start_matches("file://")).join("nodes");
     eventually("a start to be registered", || files(&registrations).iter().any(is_running)).await;
     members.servers.iter_mut().for_each(Server::kill);
