@@ -64,10 +64,8 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
     nodes.spawn();
     let text = halted(nodes.node(2)).await;
     assert!(text.contains("netsy recover --lost"), "{text}");
-    // A watcher that saw the lost writes resumes while the cluster is still down.
-    let mut resumed = Client::connect(&nodes.node(2).url()).await.watch().await;
-    let after_lost = WatchCreateRequest { start_revision: before + 6, ..watch_all() };
-    resumed.send(RequestUnion::CreateRequest(after_lost)).await;
+    let mut too_early = Client::connect(&nodes.node(2).url()).await.watch().await;
+    assert_eq!(too_early.end().await.code(), tonic::Code::Unavailable);
     assert!(text.contains("a different database"), "{text}");
     // The cluster stays down until an operator acts.
     let refused = Client::try_connect(&nodes.node(2).url()).await.expect("connect").try_get("uploaded").await;
@@ -107,6 +105,10 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
     nodes.await_voters(3).await;
     let after = nodes.node(2).client().await.put("after", "x").await;
     assert!(after > before + 1_000_000_000);
+    // A watcher that saw the lost writes resumes.
+    let mut resumed = nodes.node(2).client().await.watch().await;
+    let after_lost = WatchCreateRequest { start_revision: before + 6, ..watch_all() };
+    resumed.send(RequestUnion::CreateRequest(after_lost)).await;
     assert!(resumed.next().await.created);
     assert_eq!(resumed.next().await.compact_revision, after - 1);
 

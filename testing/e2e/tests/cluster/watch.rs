@@ -134,10 +134,11 @@ async fn a_watch_from_now_on_a_starting_node_gets_no_earlier_events() {
     let primary = nodes.primary().await;
     let (new, other) = (primary % 3 + 1, (primary + 1) % 3 + 1);
     let client = nodes.node(primary).client().await;
+    nodes.node(new).client().await.put("k", "first").await;
+    assert!(nodes.node(new).client().await.get("k").await.is_some());
+    nodes.node(new).stop().await;
     let before = client.put("k", "before").await;
-    nodes.node(new).kill();
-    nodes.node(new).wipe_local_database();
-    // With its peers paused, the new node cannot catch up.
+    // With its peers paused, the restarted node cannot catch up.
     for number in [primary, other] {
         nodes.node(number).signal(libc::SIGSTOP);
     }
