@@ -104,6 +104,17 @@ fn a_snapshot_below_the_confirmed_revision_is_stale() {
 }
 
 #[test]
+fn an_earlier_point_needs_the_latest_writes_only_where_they_can_withdraw_a_user() {
+    let mut case = Case::of(SourceKind::Bucket);
+    case.source.currency = Currency::Doubtful("its cluster has crashed".into());
+    case.flags.point = Point::Revision(REVISION);
+    assert!(matches!(case.plan(), Err(Refusal::Stale { .. })));
+
+    case.contents.access.is_enabled = false;
+    assert!(case.plan().is_ok());
+}
+
+#[test]
 fn a_replaced_cluster_that_never_had_the_snapshots_users_does_not_take_them_away() {
     let mut case = Case::of(SourceKind::SnapshotFile);
     case.contents.later_access = LaterAccess::Latest(Access { is_enabled: false, revision: 1, has_root: false });

@@ -180,8 +180,8 @@ pub enum Refusal {
         "a copy of this node has taken its place, and the cluster has continued without writes that may exist only in \
          {data_dir}: this database has committed entry {committed}, but the log in {store} has another entry {differs}. To keep \
          the bucket's history, move the data directory away and start this node again. To keep this database's, stop all nodes \
-         and run `netsy restore --allow-stale --from {data_dir} --config FILE` with an empty prefix in FILE (\"Two \
-         histories\" in docs/disasters.md)"
+         and run `netsy restore --allow-stale --earlier-users --from {data_dir} --config FILE` with an unused prefix in \
+         FILE (\"Two histories\" in docs/disasters.md)"
     )]
     OtherHistory { data_dir: PathBuf, store: String, committed: LogIndex, differs: LogIndex },
     #[error(

@@ -154,7 +154,11 @@ fn check_confirmed_revision(source: &SourceFacts, contents: &Contents, flags: &F
 }
 
 fn needs_latest(flags: &Flags) -> bool {
-    flags.point == Point::Latest && !flags.allow_stale && !flags.allow_incomplete
+    flags.point == Point::Latest && !accepts_loss(flags)
+}
+
+fn accepts_loss(flags: &Flags) -> bool {
+    flags.allow_stale || flags.allow_incomplete
 }
 
 /// A Primary uploads without looking, and no write can be made conditional on another object. So only a prefix that the
@@ -198,6 +202,15 @@ fn users(source: &SourceFacts, contents: &Contents, flags: &Flags) -> Result<Use
     let needs_whole_history = matches!(source.kind, SourceKind::Bucket | SourceKind::Backup) && !flags.allow_incomplete;
     if matches!(contents.later_access, LaterAccess::LastReadable(_)) && needs_whole_history {
         return Err(Refusal::LaterUsersUnreadable);
+    }
+
+    // The writes that the source may lack can have withdrawn a user.
+    let has_users = contents.access.is_enabled || contents.later_access.known().is_some_and(|later| later.is_enabled);
+    if let Currency::Doubtful(why) = &source.currency
+        && has_users
+        && !accepts_loss(flags)
+    {
+        return Err(Refusal::Stale { kind: source.kind, why: why.clone() });
     }
 
     // The auth revision only grows, so a cluster with a lower one has not continued from the point.

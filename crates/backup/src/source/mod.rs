@@ -162,10 +162,21 @@ impl RestoreSource {
     /// Makes this snapshot stand for an earlier state of the cluster in `bucket`, which it is about to replace.
     pub async fn replace(&mut self, bucket: KeyedBucket, progress: &Progress) -> Result<()> {
         let Some(timeline) = cluster_bucket::open(bucket, progress).await? else { return Ok(()) };
-        self.facts.encryption = cluster_bucket::encryption(&timeline).await?;
-        self.facts.replication = timeline.claims.replication;
+        let encryption = cluster_bucket::encryption(&timeline).await?;
+        if encryption != Encryption::Plaintext {
+            self.facts.encryption = encryption;
+        }
+        self.facts.replication = timeline.claims.replication.or(self.facts.replication);
         self.continuation = Some(timeline);
         Ok(())
+    }
+
+    /// Of the cluster that a snapshot replaces, or else of the one that it was taken from.
+    pub fn had_several_members(&self) -> bool {
+        match &self.continuation {
+            Some(timeline) => timeline.databases().windows(2).any(|pair| pair[0] != pair[1]),
+            None => self.recorded_members().len() > 1,
+        }
     }
 
     /// Whether a bucket has the entry at `index` yet.
@@ -195,11 +206,7 @@ impl RestoreSource {
     /// The members that a snapshot names. Other sources have them among their system records.
     pub(crate) fn recorded_members(&self) -> Vec<String> {
         let Reader::Etcd { file, .. } = &self.reader else { return vec![] };
-        let of_etcd = file.initial_cluster();
-        match file.provenance() {
-            Some(provenance) if of_etcd.is_empty() => provenance.members,
-            _ => of_etcd,
-        }
+        file.provenance().map_or_else(|| file.initial_cluster(), |provenance| provenance.members)
     }
 
     /// Also checks the hash of a snapshot.

@@ -28,8 +28,8 @@ pub enum ImportError {
     #[error(transparent)]
     Restore(netsy_backup::Error),
     #[error(
-        "the restored snapshot cannot replace the cluster in {store}: {refusal}. To start from the snapshot alone, set \
-         NETSY_STORAGE_URL to an empty prefix"
+        "the restored snapshot cannot start a cluster in {store}: {refusal}. Otherwise run `netsy restore` on the \
+         snapshot, which names the flag that waives this, and start the members with empty data directories"
     )]
     Refused { store: String, refusal: netsy_backup::contract::Refusal },
     #[error(transparent)]

@@ -6,39 +6,48 @@ use netsy_backup::contract::{Flags, TargetFacts};
 use netsy_backup::{Prepared, RestoreSource};
 use netsy_bucket::control::replication::Replication;
 use netsy_etcd_files::EtcdDirectory;
-use netsy_objects::BucketConfig;
+use netsy_objects::{Bucket, BucketConfig};
 use netsy_runtime::progress::Progress;
+use std::sync::Arc;
 
 /// Up to this many copies follow the number of members.
 const AUTOMATIC_COPIES_MAX: usize = 2;
 
 impl Import<'_> {
-    /// etcd's database, with what the `earlier` cluster shows about revisions, users, keys and durability.
+    /// etcd's database, with what its snapshot and the `earlier` cluster show about revisions, users, keys and durability.
     pub(super) async fn source(
         &self,
         directory: &EtcdDirectory,
         earlier: Option<&Earlier>,
         progress: &Progress,
     ) -> Result<RestoreSource> {
-        let mut source = RestoreSource::etcd_database(directory.database.clone());
-        let bucket = match earlier {
-            None => return Ok(source),
-            Some(Earlier::InPlace { .. }) => self.buckets.data.clone(),
-            Some(Earlier::Moved { prefix }) => {
-                let key_prefix = format!("{}/{prefix}", self.storage.key_prefix).trim_start_matches('/').to_owned();
-                netsy_objects::open_read_only(&BucketConfig { key_prefix, ..self.storage.clone() }).await?
-            }
-        };
-        source.replace(self.keys.attach(bucket), progress).await?;
+        let database = directory.database.clone();
+        if !directory.summary.restored {
+            return Ok(RestoreSource::etcd_database(database));
+        }
 
-        // The new members decide how they elect, and whether they need a second copy.
+        // The import has its own checks that the earlier cluster has stopped.
+        let mut source = RestoreSource::snapshot(database);
+        source.facts.location = None;
+        if let Some(earlier) = earlier {
+            source.replace(self.keys.attach(self.open_earlier(earlier).await?), progress).await?;
+        }
+
+        // The new members decide how they elect, and a cluster of several has two copies only for that reason.
+        let had_several_members = source.had_several_members();
         if let Some(replication) = &mut source.facts.replication {
             replication.voters_elect = None;
-            if replication.copies_min as usize <= AUTOMATIC_COPIES_MAX {
+            if had_several_members && replication.copies_min as usize <= AUTOMATIC_COPIES_MAX {
                 replication.copies_min = 1;
             }
         }
         Ok(source)
+    }
+
+    async fn open_earlier(&self, earlier: &Earlier) -> Result<Arc<dyn Bucket>> {
+        let Earlier::Moved { prefix } = earlier else { return Ok(self.buckets.data.clone()) };
+        let key_prefix = format!("{}/{prefix}", self.storage.key_prefix).trim_start_matches('/').to_owned();
+        Ok(netsy_objects::open_read_only(&BucketConfig { key_prefix, ..self.storage.clone() }).await?)
     }
 
     /// Unless the import `replaces_cluster`, etcd's revisions continue, as etcdutl's flags have left them.

@@ -7,8 +7,8 @@ use futures::FutureExt;
 use futures::future::select_ok;
 use netsy_api::etcdserverpb::{RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse};
 use netsy_api::ids::{ClusterIdentity, LogIndex, Revision};
-use netsy_backup::RestoreSource;
 use netsy_backup::contract::{Currency, Encryption};
+use netsy_backup::{RestoreSource, Timeline};
 use netsy_bucket::control::replication::Replication;
 use netsy_etcd_files::EtcdFile;
 use netsy_node::Elections;
@@ -105,16 +105,13 @@ pub async fn await_uploads(source: &RestoreSource, node: &NodeArgs, progress: &P
         Ok(Currency::Doubtful(format!("its cluster acknowledges writes before it uploads them, and {why}")))
     };
     let Some(timeline) = source.timeline() else { return Ok(source.facts.currency.clone()) };
-    let urls = timeline.client_urls();
-    if urls.is_empty() {
-        return unconfirmed("it names no node to ask".to_owned());
+    if let Some(departure) = timeline.moved_to() {
+        return Ok(Currency::Doubtful(departure.to_string()));
     }
 
     progress.begin("asking the cluster for its last write");
-    let members = urls.iter().take(ASKED_URLS_MAX).map(|url| node.for_member(std::slice::from_ref(url)));
-    let requests = members.map(|member| commit_index(member, timeline.cluster_uid()).boxed_local());
-    let committed = match select_ok(requests).await {
-        Ok((committed, _)) => committed,
+    let committed = match ask_any_node(timeline, node).await {
+        Ok(committed) => committed,
         Err(_) if timeline.is_complete_until_stop().await? => return Ok(Currency::Copy),
         Err(error) => return unconfirmed(format!("no node confirms its last write ({:#})", without_advice(error))),
     };
@@ -128,6 +125,16 @@ pub async fn await_uploads(source: &RestoreSource, node: &NodeArgs, progress: &P
         tokio::time::sleep(UPLOAD_POLL_INTERVAL).await;
     }
     Ok(Currency::Complete)
+}
+
+async fn ask_any_node(timeline: &Timeline, node: &NodeArgs) -> anyhow::Result<LogIndex> {
+    let urls = timeline.client_urls();
+    ensure!(!urls.is_empty(), "none is registered");
+
+    let members = urls.iter().take(ASKED_URLS_MAX).map(|url| node.for_member(std::slice::from_ref(url)));
+    let (committed, _) =
+        select_ok(members.map(|member| commit_index(member, timeline.cluster_uid()).boxed_local())).await?;
+    Ok(committed)
 }
 
 /// A commit index that covers every acknowledged write. It needs no user, so no password goes to a URL that a bucket names.
