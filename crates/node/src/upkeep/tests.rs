@@ -106,6 +106,8 @@ async fn damage_is_not_repaired_until_a_member_could_start() {
     let registration = store.join("nodes/n.json");
     let aside = directory.path().join("aside");
     fs::rename(&registration, &aside).expect("moved");
+    // Keeps the node from writing its registration again in the background.
+    fs::create_dir(&registration).expect("a directory");
     fs::remove_file(store.join(netsy_objects::layout::chunk(node.0.local.uploaded().seq))).expect("removed");
 
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
@@ -113,6 +115,7 @@ async fn damage_is_not_repaired_until_a_member_could_start() {
     assert_eq!((status.damage.as_deref(), status.repairs), (None, 0), "{status:?}");
     assert!(status.problems()[0].contains("nodes/n.json is missing"), "{status:?}");
 
+    fs::remove_dir(&registration).expect("removed");
     fs::rename(aside, registration).expect("moved back");
     assert_eq!(check(&node).await, RestoreState::Restorable);
     assert_eq!(node.bucket_status().repairs, 1);
