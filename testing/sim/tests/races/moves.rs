@@ -113,7 +113,7 @@ fn a_successor_takes_over_in_a_new_bucket_that_has_no_snapshot_yet() {
         let bucket = cluster.claim_bucket().await;
         cluster.hold(1, Point::Repair);
         cluster.restart_with_bucket(1, bucket).await;
-        cluster.until("the new bucket is filled", || cluster.bucket() == bucket).await;
+        cluster.until("n1 has registered in the new bucket", || cluster.count("registered_late") > 0).await;
 
         // Node 0 never hears of the seal. Without it, node 1 revokes.
         let revocations = cluster.count("delegation_ended");
