@@ -223,6 +223,8 @@ mutants! {
     AnyClaimFilled "R31: a Primary fills a claimed bucket that is not the destination of a complete move";
     OutdatedClaimFollowed "R31: a Primary moves to a claim that a later move has made void";
     OldRegistrationRefuses "R31: a registration in the new bucket refuses a member that still has the old one";
+    AnyNodeWritesFirstSnapshot "R31: a node writes the first snapshot of a move's destination at a chunk of the old bucket";
+    LatestDepartedForgotten "R27: the Primary forgets the nodes that left last, instead of those that left first";
     LearnerElected "R33: a learner that awaits its promotion is elected where no voter's log is needed";
     LearnerKeepsLeadership "R33: a learner that was elected for its log gives itself a vote, and stays the Primary";
     UnfitWinnerNotAwaited "R33: an election picks a stopping or failed node although a fit one may still promise";

@@ -7,8 +7,8 @@ use crate::run::{RunResult, describe, heal_and_check, is_settled, simulate};
 use crate::scenario::{Fault, Scenario};
 use crate::workload::{self, client, members};
 use crate::world::{World, sleep};
-use netsy_api::ids::Incarnation;
-use netsy_bucket::control::manifest::Registration;
+use netsy_api::ids::{Incarnation, NodeId};
+use netsy_bucket::control::manifest::{JsonObject, Registration};
 use netsy_history::{Done, Request};
 use netsy_node::ClusterCache;
 use netsy_objects::layout;
@@ -172,6 +172,34 @@ impl Cluster {
     /// Deletes a node's registration from the bucket.
     pub fn lose_registration(&self, node: usize) {
         self.world.store.lock().objects.remove(&layout::node(&node_id(node)));
+    }
+
+    /// Puts the registrations of `count` nodes into the bucket that left before any entry was uploaded.
+    pub fn add_departed_nodes(&self, count: usize) {
+        let mut store = self.world.store.lock();
+        let template = store.registration(&node_id(PRIMARY)).expect("the Primary's registration");
+        for number in 0..count {
+            let departed = Registration {
+                node_id: NodeId::new(format!("departed-{number}")).expect("a name"),
+                incarnation: Incarnation(number as u128 + 1),
+                stopped: true,
+                client_urls: vec![],
+                peer_urls: vec![],
+                extra: Default::default(),
+                ..template.clone()
+            };
+            store.put(&self.world, &layout::node(&departed.node_id), departed.to_json().expect("JSON").into());
+        }
+    }
+
+    /// Whether the bucket has any part of a snapshot.
+    pub fn has_snapshot(&self) -> bool {
+        self.world.store.lock().objects.keys().any(|key| key.starts_with(layout::SNAPSHOTS))
+    }
+
+    /// How many nodes have a registration in the bucket.
+    pub fn registrations(&self) -> usize {
+        self.world.store.lock().objects.keys().filter(|key| key.starts_with(layout::NODES)).count()
     }
 
     /// Adds a learner that never starts, so that the bucket has its reservation.

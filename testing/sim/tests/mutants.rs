@@ -148,6 +148,8 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::StartsAsRemovedMember,
     Mutant::CopiesMinStaysRaised,
     Mutant::DepartedNodeNeverReturns,
+    Mutant::LatestDepartedForgotten,
+    Mutant::AnyNodeWritesFirstSnapshot,
     // In `staged.rs`.
     Mutant::MergeUnchecked,
     // In `scenarios.rs`.

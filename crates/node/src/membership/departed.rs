@@ -9,6 +9,7 @@ use crate::error::ManifestStoreError;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::reach::LogReach;
+use netsy_runtime::simulation::is_mutant;
 use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -56,7 +57,15 @@ fn surplus(registrations: &[Registration], is_in_use: impl Fn(&NodeId) -> bool) 
 
     // The log orders the stops. A clock only decides between those that no upload separates.
     departed.sort_by_cached_key(|node| Reverse((LogReach::of(&node.extra), node.stopped_at())));
-    departed.into_iter().skip(DEPARTED_NODES_KEPT).map(|node| node.node_id.clone()).collect()
+    forgettable(&departed).iter().map(|node| node.node_id.clone()).collect()
+}
+
+/// R27: the nodes that left last may still return with their disks. `departed` begins with those.
+fn forgettable<T>(departed: &[T]) -> &[T] {
+    if is_mutant("LatestDepartedForgotten") {
+        return &departed[..departed.len().saturating_sub(DEPARTED_NODES_KEPT)];
+    }
+    departed.get(DEPARTED_NODES_KEPT..).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
 use netsy_bucket::upkeep::merge::{MergePolicy, merge_all};
 use netsy_runtime::hold;
 use netsy_runtime::last_error::LastError;
-use netsy_runtime::simulation::limit;
+use netsy_runtime::simulation::{is_mutant, limit};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -202,7 +202,9 @@ impl Snapshotter {
     /// R31: the Primary's check writes the first snapshot of a move's destination, at a chunk that it has uploaded there. The
     /// last chunk that this node knows may be in the old bucket, and no log would follow a snapshot of that.
     fn leaves_first_snapshot_to_primary(&self, newest: &Last) -> bool {
-        self.registry.store.awaits_snapshot() && newest.covers == LogPoint::START
+        self.registry.store.awaits_snapshot()
+            && newest.covers == LogPoint::START
+            && !is_mutant("AnyNodeWritesFirstSnapshot")
     }
 
     /// Delegates snapshots to another node, if there is one. The Primary writes them only if no replica can.

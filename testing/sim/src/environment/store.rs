@@ -70,7 +70,7 @@ impl Store {
         Ok(Some(self.put(world, key, bytes)))
     }
 
-    pub(super) fn put(&mut self, world: &World, key: &str, bytes: Bytes) -> Version {
+    pub(crate) fn put(&mut self, world: &World, key: &str, bytes: Bytes) -> Version {
         if let Some(checks) = &mut self.checks {
             checks.written(&mut world.log.lock(), &self.objects, key, &bytes);
         }

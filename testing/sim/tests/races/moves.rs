@@ -130,6 +130,48 @@ fn a_successor_takes_over_in_a_new_bucket_that_has_no_snapshot_yet() {
 }
 
 #[test]
+fn a_move_continues_after_the_other_member_crashed_before_the_first_seal() {
+    let two_members = Scenario { nodes: 2, started: 2, ..members() };
+    passes(None, &two_members, |cluster| async move {
+        cluster.call(super::put("key")).await;
+        cluster.uploaded().await;
+        let bucket = cluster.claim_bucket().await;
+        cluster.restart_with_bucket(1, bucket).await;
+        cluster.until("the new bucket is filled", || cluster.bucket() == bucket).await;
+        cluster.inject(super::crash(PRIMARY));
+        cluster.run_for(10_000).await;
+
+        cluster.restart_with_bucket(PRIMARY, bucket).await;
+        cluster.start(PRIMARY);
+        cluster.until("a node serves", || cluster.primary().is_some()).await;
+        cluster.call(super::put("later")).await;
+        cluster.uploaded().await;
+    });
+}
+
+#[test]
+fn only_the_primary_writes_the_first_snapshot_of_a_new_bucket() {
+    let mut scenario = members();
+    scenario.upkeep.snapshot_records = 1;
+    catches(Mutant::AnyNodeWritesFirstSnapshot, "first snapshot", &scenario, |cluster| async move {
+        cluster.call(super::put("key")).await;
+        cluster.uploaded().await;
+        let bucket = cluster.claim_bucket().await;
+        (0..3).for_each(|node| cluster.hold(node, Point::Repair));
+        for node in [2, 1, PRIMARY] {
+            cluster.restart_with_bucket(node, bucket).await;
+            cluster.run_for(5_000).await;
+            if node == 2 {
+                cluster.until("the new bucket is filled", || cluster.bucket() == bucket).await;
+            }
+        }
+
+        cluster.run_for(10_000).await;
+        cluster.check(!cluster.has_snapshot(), "another node than the Primary wrote the first snapshot");
+    });
+}
+
+#[test]
 fn an_isolated_voter_starts_in_the_filled_bucket() {
     let scenario = Scenario { reboots: true, ..members() };
     catches(Mutant::DestinationIsStrange, "n2 cannot start", &scenario, |cluster| async move {

@@ -88,3 +88,24 @@ fn a_listing_shows_that_a_departed_node_has_returned() {
         cluster.check(!is_stopped(), "a running node still counts as stopped");
     });
 }
+
+#[test]
+fn the_node_that_left_last_returns_with_its_disk_however_many_left_before() {
+    catches(Mutant::LatestDepartedForgotten, "n2", &scenario(), |cluster| async move {
+        const KEPT: usize = 64;
+        cluster.call(super::put("key")).await;
+        cluster.uploaded().await;
+        let database = cluster.registered_database(2);
+        cluster.inject(Fault::Stop { node: 2, down: FOR_GOOD });
+        cluster.until("n2 has stopped", || !cluster.is_running(2)).await;
+
+        // A start makes the nodes list the registrations.
+        cluster.add_departed_nodes(KEPT + 10);
+        cluster.inject(Fault::Stop { node: 1, down: 10 });
+        cluster.until("the surplus is forgotten", || cluster.registrations() <= KEPT + 2).await;
+
+        cluster.start(2);
+        cluster.until("n2 follows", || cluster.is_running(2) && cluster.status(2).primary_ready).await;
+        cluster.check(cluster.registered_database(2) == database, "n2 has lost its database");
+    });
+}
