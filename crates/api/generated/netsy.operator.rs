@@ -156,7 +156,7 @@ pub struct MoveBucketResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDataKeyRequest {
-    /// 32 hexadecimal digits.
+    /// 32 hexadecimal digits. If it is empty, the key stays, and every node reads its wrappings again.
     #[prost(string, tag = "1")]
     pub key_id: ::prost::alloc::string::String,
 }

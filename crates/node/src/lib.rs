@@ -93,7 +93,7 @@ pub use status::{BucketTestError, NodeStatus, report, stats};
 pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
-pub use upkeep::check::BucketStatus;
+pub use upkeep::check::{BucketStatus, INTERVAL_MAX as BUCKET_CHECK_INTERVAL_MAX};
 pub use write::proposal::Written;
 
 pub use {

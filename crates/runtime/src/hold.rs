@@ -27,6 +27,7 @@ const NAMES: &[&str] = &[
     "bucket-check",
     "cluster-cache",
     "digest-comparison",
+    "key-check",
     "refill",
     "snapshots",
     // Points.

@@ -86,8 +86,13 @@ pub(crate) async fn set_data_key(
     cx: &RequestContext,
     request: wire::SetDataKeyRequest,
 ) -> Result<Body, Status> {
-    let key = request.key_id.parse().map_err(|why| Status::new(Code::InvalidArgument, format!("netsy: {why}")))?;
-    until(cx.deadline, change_is_late, service.node.set_data_key(key)).await?.map_err(declined)?;
+    let outcome = if request.key_id.is_empty() {
+        until(cx.deadline, change_is_late, service.node.reload_data_key()).await?
+    } else {
+        let key = request.key_id.parse().map_err(|why| Status::new(Code::InvalidArgument, format!("netsy: {why}")))?;
+        until(cx.deadline, change_is_late, service.node.set_data_key(key)).await?
+    };
+    outcome.map_err(declined)?;
     Ok(Body::of(&wire::SetDataKeyResponse {}))
 }
 

@@ -248,6 +248,13 @@ impl Keyring {
         load.await.inspect_err(|error: &BucketError| *failure = Some((id, Instant::now(), error.clone())))
     }
 
+    /// Like [`Self::key`], but also reads the stored wrappings of a key that is in memory.
+    pub async fn reload(&self, id: KeyId) -> Result<()> {
+        self.key(id).await?;
+        self.refresh(&KeyObject::read(&*self.bucket, id).await?.0);
+        Ok(())
+    }
+
     /// Makes `object` stand in for the bucket's if that cannot be read.
     pub fn recall(&self, object: KeyObject) {
         *self.recalled.lock() = Some(object);

@@ -73,6 +73,18 @@ pub async fn list_with_replaced(bucket: &dyn Bucket) -> Result<Vec<(String, KeyI
 pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings) -> Result<()> {
     let kept = settings.stored_names().await;
     let mut locked_out = vec![];
+    for node in registered_nodes(bucket).await? {
+        let own = node.wrapping_keys();
+        if !own.is_empty() && !own.iter().any(|key| kept.contains(key)) {
+            locked_out.push(format!("node {} started with only {}", node.node_id, own.join(" and ")));
+        }
+    }
+    if locked_out.is_empty() { Ok(()) } else { Err(BucketError::refused("wrap", layout::NODES, locked_out.join("; "))) }
+}
+
+/// The registrations of the nodes that have not left the cluster.
+pub async fn registered_nodes(bucket: &dyn Bucket) -> Result<Vec<Registration>> {
+    let mut nodes = vec![];
     for listed in list_all(bucket, layout::NODES, None).await? {
         let name = listed.key;
         if layout::parse_node(&name).is_none() {
@@ -81,12 +93,11 @@ pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings
         let Some(object) = retried(bucket, || bucket.get(&name)).await? else { continue };
         let node = Registration::from_json(&object.bytes)
             .map_err(|error| BucketError::refused("get", name.as_str(), format!("object {name}: {error}")))?;
-        let own = node.wrapping_keys();
-        if !node.stopped && !node.is_removed() && !own.is_empty() && !own.iter().any(|key| kept.contains(key)) {
-            locked_out.push(format!("node {} started with only {}", node.node_id, own.join(" and ")));
+        if !node.stopped && !node.is_removed() {
+            nodes.push(node);
         }
     }
-    if locked_out.is_empty() { Ok(()) } else { Err(BucketError::refused("wrap", layout::NODES, locked_out.join("; "))) }
+    Ok(nodes)
 }
 
 /// Wraps a stored data key with the configured wrapping keys.

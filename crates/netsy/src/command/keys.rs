@@ -42,7 +42,7 @@ pub enum KeysCommand {
     /// Encrypt a running cluster's new objects with a new data key.
     Rotate(Box<RotateArgs>),
     /// Wrap the data keys of a bucket or backup with the configured wrapping keys. No data is rewritten.
-    Rewrap(RewrapArgs),
+    Rewrap(Box<RewrapArgs>),
 }
 
 #[derive(Args)]
@@ -61,6 +61,8 @@ pub struct RewrapArgs {
     /// Drop the others even if a node has no other wrapping key.
     #[arg(long, requires = "drop_others")]
     force: bool,
+    #[command(flatten, next_help_heading = "For a running cluster")]
+    node: NodeArgs,
 }
 
 #[derive(Args)]
@@ -92,7 +94,7 @@ pub fn run(command: &KeysCommand) -> anyhow::Result<()> {
         KeysCommand::Generate { file } => generate(file),
         KeysCommand::List(bucket) => list(&bucket.location()?),
         KeysCommand::Rotate(args) => rotate(args),
-        KeysCommand::Rewrap(args) => rewrap(&args.wrap, args.force),
+        KeysCommand::Rewrap(args) => rewrap(args),
     }
 }
 
@@ -200,9 +202,9 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     ))
 }
 
-fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
+fn rewrap(RewrapArgs { wrap: args, force, node }: &RewrapArgs) -> anyhow::Result<()> {
     let location = args.location()?;
-    progress::run(async |_| {
+    progress::run(async |progress| {
         let bucket = location.open_in_use().await?;
         let ids = manage::list_with_replaced(&*bucket).await?;
         ensure!(
@@ -244,7 +246,7 @@ fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
         }
 
         ensure!(problems.is_empty(), problems.join("; "));
-        Ok(())
+        super::key_reload::await_nodes(&*bucket, node, progress).await
     })
 }
 

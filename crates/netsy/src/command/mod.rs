@@ -17,6 +17,7 @@ mod dev_nodes;
 pub mod etcd;
 pub mod history;
 pub mod inspect;
+mod key_reload;
 pub mod keys;
 mod login;
 pub mod member;

@@ -35,6 +35,12 @@ impl Node {
         self.switch_to(key, |state| Some(EncryptionState { key, ..state? })).await
     }
 
+    /// Makes every node read the wrappings of the current data key again, because a refill writes the ones that it knows.
+    pub async fn reload_data_key(&self) -> Result<(), ChangeError> {
+        let Some(state) = self.encryption() else { return Ok(()) };
+        load_everywhere(&self.0.registry, &self.0.peers, state.key).await
+    }
+
     /// Until the cluster encrypts, the Primary turns encryption on as soon as every member has a wrapping key.
     pub(crate) async fn convert_when_possible(self) {
         let registry = &self.0.registry;

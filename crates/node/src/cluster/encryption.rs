@@ -144,10 +144,10 @@ enum LoadError {
     Manifest(#[from] ManifestStoreError),
 }
 
-/// Unwraps the data key `id` and reads the manifest again.
+/// Unwraps the data key `id`, and reads its wrappings and the manifest again.
 async fn load(store: &ManifestStore, id: &[u8]) -> Result<(), LoadError> {
     let id = String::from_utf8_lossy(id).parse::<KeyId>().map_err(LoadError::Id)?;
-    store.keyring.key(id).await?;
+    store.keyring.reload(id).await?;
     store.read().await?;
     Ok(())
 }

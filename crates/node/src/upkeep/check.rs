@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 /// The interval starts short, because nothing checked the bucket while there was no Primary, and then doubles.
 pub(super) const INTERVAL_MIN: Duration = Duration::from_secs(5);
-pub(super) const INTERVAL_MAX: Duration = Duration::from_secs(60);
+pub const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const PERIODIC_BUDGET: ScrubBudget =
     ScrubBudget { objects: 32, bytes: 4 << 20, time: Duration::from_secs(60), is_rationed: true };
 /// For a cluster that has uploaded nothing since the last check. Its listings still find every missing object.

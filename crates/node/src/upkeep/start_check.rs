@@ -4,6 +4,7 @@ use crate::error::ManifestStoreError;
 use crate::upkeep::check::{BucketChecker, INTERVAL_MAX, INTERVAL_MIN};
 use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::{BucketError, ErrorKind, layout};
+use netsy_runtime::hold;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -52,7 +53,7 @@ impl BucketChecker {
             if self.checks.results.lock().keys.unusable.as_ref().is_some_and(BucketError::is_retryable) {
                 interval = INTERVAL_MIN;
             }
-            tokio::time::sleep(interval).await;
+            hold::round("key-check", tokio::time::sleep(interval)).await;
             interval = (interval * 2).min(INTERVAL_MAX);
         }
     }

@@ -183,6 +183,30 @@ async fn a_node_without_the_key_exits_and_an_offline_key_rescues_the_cluster() {
 }
 
 #[tokio::test]
+async fn a_refill_directly_after_a_rewrap_keeps_the_new_wrapping_key() {
+    netsy_only!();
+    let mut nodes = Nodes::new(3, "");
+    let (key, offline, store) = (generate(&nodes, "key"), generate(&nodes, "offline"), text(nodes.store()));
+    (1..=3).for_each(|number| configure(&mut nodes, number, &key));
+    nodes.hold("key-check");
+    nodes.hold("bucket-check");
+    nodes.start().await;
+    nodes.await_voters(3).await;
+    nodes.await_output(&["status"], |status| status.contains("without the bucket")).await;
+
+    let output = run(&format!("{key},{offline}"), &["keys", "rewrap", "--bucket", &store]).unwrap();
+    assert!(!output.contains("waiting"), "{output}");
+    let stored = files(&nodes.store().join("keys"), ".json").remove(0);
+    let rewrapped = std::fs::read(&stored).unwrap();
+
+    for lost in [stored.clone(), nodes.store().join("cluster.json")] {
+        std::fs::remove_file(lost).unwrap();
+    }
+    eventually("the refill", || nodes.store().join("cluster.json").exists()).await;
+    assert_eq!(std::fs::read(&stored).unwrap(), rewrapped);
+}
+
+#[tokio::test]
 async fn dropping_the_only_key_of_a_node_is_refused() {
     netsy_only!();
     let mut nodes = Nodes::new(1, "");
