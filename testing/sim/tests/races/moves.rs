@@ -145,7 +145,7 @@ fn a_move_continues_after_the_other_member_crashed_before_the_first_seal() {
         cluster.start(PRIMARY);
         cluster.until("a node serves", || cluster.primary().is_some()).await;
         cluster.call(super::put("later")).await;
-        cluster.uploaded().await;
+        cluster.until("the new bucket has a snapshot", || cluster.has_snapshot()).await;
     });
 }
 
