@@ -1,10 +1,13 @@
 //! Makes the running nodes learn of a rewrapped data key. A node that refills an emptied bucket writes the wrappings that it
 //! knows, which would otherwise lock out a new wrapping key, or readmit a dropped one.
 
-use super::node_client::{NoNodeResponds, NodeArgs};
+use super::node_client::NodeArgs;
 use super::progress;
+use super::undo::identity::running_identity;
 use crate::logs;
+use anyhow::{bail, ensure};
 use netsy_api::operator::{SetDataKeyRequest, SetDataKeyResponse};
+use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::encryption::manage;
 use netsy_node::BUCKET_CHECK_INTERVAL_MAX;
 use netsy_objects::Bucket;
@@ -24,12 +27,9 @@ pub async fn await_nodes(bucket: &dyn Bucket, credentials: &NodeArgs, progress: 
 
     progress.begin("informing the nodes");
     let urls: Vec<_> = nodes.into_iter().flat_map(|node| node.client_urls).collect();
-    let cluster = if credentials.has_endpoints() { credentials.clone() } else { credentials.for_urls(&urls) };
-    let reloaded = cluster.call_async::<SetDataKeyResponse>("SetDataKey", &SetDataKeyRequest::default()).await;
-    let Err(error) = reloaded else { return Ok(()) };
-    if error.downcast_ref::<NoNodeResponds>().is_some_and(|unreachable| unreachable.is_nothing_listening) {
-        return Ok(());
-    }
+    // A password goes only to the endpoints that the operator has named.
+    let cluster = if credentials.has_endpoints() { credentials.clone() } else { credentials.for_member(&urls) };
+    let Err(error) = ask_nodes(bucket, &cluster).await else { return Ok(()) };
 
     let wait = BUCKET_CHECK_INTERVAL_MAX + CHECK_ALLOWANCE;
     progress::clear();
@@ -38,5 +38,19 @@ pub async fn await_nodes(bucket: &dyn Bucket, credentials: &NodeArgs, progress: 
     ));
     progress.begin("waiting for the nodes");
     tokio::time::sleep(wait).await;
+    Ok(())
+}
+
+/// Another cluster would confirm the request too, so the node must have the bucket's identity.
+async fn ask_nodes(bucket: &dyn Bucket, cluster: &NodeArgs) -> anyhow::Result<()> {
+    let Some((ClusterObject::Manifest(manifest), _)) = ClusterObject::read(bucket).await? else {
+        bail!("{} has no cluster manifest", bucket.describe());
+    };
+
+    let node = cluster.connect().await?;
+    let identity = running_identity(&node).await?;
+    ensure!(identity.is_some() && identity == manifest.cluster_uid(), "{} serves another cluster", node.endpoint);
+
+    let _: SetDataKeyResponse = node.call("/netsy.operator.Operator/SetDataKey", &SetDataKeyRequest::default()).await?;
     Ok(())
 }

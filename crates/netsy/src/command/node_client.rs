@@ -13,7 +13,6 @@ use netsy_net::tls::{KeyPairFiles, OperatorTls};
 use netsy_net::{Socket, Stream, Target, Url};
 use prost::Message;
 use std::ffi::OsString;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -234,7 +233,6 @@ impl NodeArgs {
         let tls = self.tls_files()?.map(|files| files.load()).transpose()?;
 
         let mut problems = vec![];
-        let mut refusals = 0;
         for endpoint in &endpoints {
             let (scheme, address) =
                 endpoint.split_once("://").unwrap_or((if tls.is_some() { "https" } else { "http" }, endpoint));
@@ -252,7 +250,6 @@ impl NodeArgs {
             let stream = match tokio::time::timeout(CONNECT_TIMEOUT, Stream::connect(url.target())).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => {
-                    refusals += usize::from(matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound));
                     problems.push(format!("{endpoint}: {error}"));
                     continue;
                 }
@@ -293,7 +290,7 @@ impl NodeArgs {
                 Err(_) => problems.push(format!("{endpoint}: no response within {CONNECT_TIMEOUT:?}")),
             }
         }
-        bail!(NoNodeResponds { problems: problems.join("; "), is_nothing_listening: refusals == endpoints.len() })
+        bail!(NoNodeResponds { problems: problems.join("; ") })
     }
 }
 
@@ -303,8 +300,6 @@ impl NodeArgs {
 pub struct NoNodeResponds {
     /// What happened at each endpoint.
     pub problems: String,
-    /// Every endpoint refused the connection. Otherwise a node may be running at one.
-    pub is_nothing_listening: bool,
 }
 
 /// Formats the end of a log.
