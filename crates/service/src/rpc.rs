@@ -1,5 +1,8 @@
 //! The table of all RPCs that this server knows.
 
+use crate::errors::timed_out;
+use crate::status::Status;
+
 /// An RPC's streaming type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
@@ -142,6 +145,12 @@ impl Rpc {
             "etcdserverpb.Cluster" | "netsy.operator.Operator" | "grpc.health.v1.Health" => false,
             _ => true,
         }
+    }
+
+    /// The error for a response that could not be prepared. A write has committed by then, and must not look refused.
+    pub fn response_failure(self, cause: Status) -> Status {
+        let only_reads = matches!(self, Self::Range | Self::RangeStream | Self::Watch);
+        if only_reads { cause } else { timed_out() }
     }
 
     /// Whether it changes users, roles or the state of authentication.

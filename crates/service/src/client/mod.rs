@@ -62,13 +62,14 @@ impl Client {
     /// Makes any unary request. `M` must be the response type of its RPC.
     pub async fn call<M: Message + Default>(&self, request: Request) -> Result<M, Status> {
         let node = &self.service.node;
-        serve(&self.service, request.rpc(), async {
+        let rpc = request.rpc();
+        serve(&self.service, rpc, async {
             let body = Box::pin(self.service.call(self.metadata(), request.into())).await?;
             // The node may have failed during the call.
             if node.has_failed() {
                 return Err(server_stopped());
             }
-            body.decode(node.response_budget()).await
+            body.decode(node.response_budget()).await.map_err(|cause| rpc.response_failure(cause))
         })
         .await
     }

@@ -41,7 +41,10 @@ impl Outgoing {
             Body::Pieces(mut long) => {
                 // The encoded message replaces the result piece by piece. Copies free the spare capacity of the pieces.
                 let bytes = long.reservation.bytes().max(long.length);
-                budget.resize(&mut long.reservation, bytes).await.map_err(status)?;
+                budget
+                    .resize(&mut long.reservation, bytes)
+                    .await
+                    .map_err(|cause| rpc.response_failure(status(cause)))?;
                 reservation = Some(long.reservation.take());
                 (&mut long.pieces).map_ok(|piece| Bytes::copy_from_slice(&piece)).try_collect().await?
             }
