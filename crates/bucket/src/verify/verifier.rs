@@ -74,6 +74,8 @@ pub enum Verdict {
 pub struct Verifier {
     /// The last row of the part scrubbed last. Positions stay meaningful from one snapshot to the next.
     part_cursor: Option<Position>,
+    /// Where the parts are read from while there is no cursor, as a fraction of their number.
+    first_part: f64,
     /// The end of the log object scrubbed last.
     log_cursor: Option<LogPoint>,
     history: History,
@@ -84,6 +86,11 @@ pub struct Verifier {
 }
 
 impl Verifier {
+    /// Begins at a random part, so that a Primary that restarts more often than a round takes still reaches every part.
+    pub fn at_random_part() -> Self {
+        Self { first_part: netsy_runtime::jitter(), ..Self::default() }
+    }
+
     /// The oldest restorable state. `None` before the first check, and while the bucket is damaged.
     pub fn history_start(&self) -> Option<HistoryStart> {
         self.history.start()
@@ -185,7 +192,10 @@ impl Verifier {
         mut budget: ScrubBudget,
     ) -> Result<bool, ReadError> {
         let all = &manifest.parts;
-        let first = all.partition_point(|part| Some(part.last_position) <= self.part_cursor);
+        let first = match self.part_cursor {
+            Some(cursor) => all.partition_point(|part| part.last_position <= cursor),
+            None => (self.first_part * all.len() as f64) as usize,
+        };
         let numbers: Vec<_> = (first..all.len())
             .chain(0..first)
             .take_while(|&n| budget.spend(all[n].bytes, &mut self.part_allowance))

@@ -102,7 +102,7 @@ pub(crate) struct BucketChecker {
 pub(crate) struct CheckState {
     pub(super) results: Mutex<CheckResults>,
     /// Locked for a whole check and its repair.
-    verifier: tokio::sync::Mutex<Verifier>,
+    verifier: tokio::sync::Mutex<Option<Verifier>>,
     conditions: tokio::sync::Mutex<ConditionCheck>,
     /// This node could not write the first snapshot of a move's destination, so the lack of it is a fault.
     pub(super) has_first_snapshot_failed: AtomicBool,
@@ -193,13 +193,14 @@ impl BucketChecker {
     /// Without `with_control`, it reads the control objects only to confirm a repair.
     pub(super) async fn check_and_repair(&self, budget: ScrubBudget, with_control: bool) -> Verdict {
         let mut verifier = self.checks.verifier.lock().await;
-        let mut verdict = self.check(&mut verifier, budget, with_control).await;
+        let verifier = verifier.get_or_insert_with(Verifier::at_random_part);
+        let mut verdict = self.check(verifier, budget, with_control).await;
         for _ in 0..REPAIRS_MAX {
             if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {
                 break;
             }
             self.repair_or_log().await;
-            verdict = self.check(&mut verifier, budget, with_control).await;
+            verdict = self.check(verifier, budget, with_control).await;
         }
         verdict
     }
