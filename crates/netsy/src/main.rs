@@ -158,7 +158,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
     let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert", "usage"]);
     // These decide where a cluster's data goes, and whether it is encrypted.
-    let configures_cluster = is_one_of(&["server", "dev", "config", "restore"]);
+    let configures_cluster = is_one_of(&["server", "dev", "config", "restore", "backup", "cluster"]);
     let has_flag = |flag: &str| arguments.iter().any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
     let is_for_etcdctl = is_one_of(&["get"]) && !["--at", "--output", "-o"].into_iter().any(has_flag);
 

@@ -45,4 +45,4 @@ pub use bucket::{
 };
 pub use config::{BucketConfig, Encryption, Provider};
 pub use provider::{Buckets, LATENCY_VARIABLE, Wire, chain, dns_suffix, fs_ops, open, open_over, open_read_only};
-pub use variables::{TARGET_PREFIX, Variables};
+pub use variables::{TARGET_PREFIX, Variables, is_target_variable};

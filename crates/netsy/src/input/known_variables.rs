@@ -51,8 +51,7 @@ pub fn refuse_unknown_variables(cli: &Command) -> anyhow::Result<()> {
         let name = name.to_string_lossy();
         if is_unknown(&name, &value.to_string_lossy(), &known) {
             // The value may be a secret.
-            let nearest = nearest(&name, &known);
-            problems.insert(format!("{} is unknown (the nearest known variable is {nearest})", name.escape_debug()));
+            problems.insert(format!("{} is unknown ({})", name.escape_debug(), hint(&name, &known)));
         }
     }
     anyhow::ensure!(problems.is_empty(), "{}: correct the name, or unset it", Vec::from_iter(problems).join("; "));
@@ -70,7 +69,7 @@ fn is_unknown(name: &str, value: &str, known: &BTreeSet<&str>) -> bool {
     let is_set = !trim(value).is_empty();
     let is_known = known.contains(name)
         || GO_ELECTION_VARIABLES.contains(&name)
-        || name.starts_with(netsy_objects::TARGET_PREFIX)
+        || netsy_objects::is_target_variable(name)
         || is_for_tests(name)
         || is_service_link(name, value);
     looks_like_ours && is_set && !is_known
@@ -78,6 +77,13 @@ fn is_unknown(name: &str, value: &str, known: &BTreeSet<&str>) -> bool {
 
 fn is_for_tests(name: &str) -> bool {
     name.ends_with("_BIN") || TEST_NAMES.contains(&name) || TEST_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn hint(name: &str, known: &BTreeSet<&str>) -> String {
+    match name.strip_prefix(netsy_objects::TARGET_PREFIX) {
+        Some(standard) => format!("no provider reads {}", standard.escape_debug()),
+        None => format!("the nearest known variable is {}", nearest(name, known)),
+    }
 }
 
 /// Prefers a known name that `name` extends, as `NETSY_CONFIG_FILE` does.
@@ -127,6 +133,24 @@ mod tests {
             for (suffix, value) in injected {
                 assert!(!is_unknown(&format!("{service}_{suffix}"), value, &KNOWN.into()), "{service}_{suffix}");
             }
+        }
+    }
+
+    #[test]
+    fn a_targets_variable_is_known_only_if_a_provider_reads_it() {
+        let is_known = |standard: &str| !is_unknown(&format!("NETSY_TO_{standard}"), "value", &KNOWN.into());
+        let aws = "AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_REGION AWS_DEFAULT_REGION AWS_ENDPOINT \
+                   AWS_ENDPOINT_URL AWS_ALLOW_HTTP AWS_PROFILE AWS_ROLE_ARN AWS_ROLE_SESSION_NAME AWS_METADATA_ENDPOINT \
+                   AWS_WEB_IDENTITY_TOKEN_FILE AWS_CONTAINER_CREDENTIALS_FULL_URI AWS_CONTAINER_CREDENTIALS_RELATIVE_URI \
+                   AWS_CHECKSUM_ALGORITHM AWS_IMDSV1_FALLBACK";
+        let azure = "AZURE_STORAGE_ACCOUNT AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_SAS_TOKEN AZURE_STORAGE_ENDPOINT \
+                     AZURE_ALLOW_HTTP AZURE_CLIENT_ID AZURE_CLIENT_SECRET AZURE_TENANT_ID AZURE_FEDERATED_TOKEN_FILE";
+        let google = "GOOGLE_APPLICATION_CREDENTIALS GOOGLE_SERVICE_ACCOUNT GOOGLE_SERVICE_ACCOUNT_PATH";
+        for standard in [aws, azure, google].into_iter().flat_map(str::split_whitespace) {
+            assert!(is_known(standard), "{standard}");
+        }
+        for standard in ["AWS_ENDPOINT_URI", "AWS_SECRET_KEY", "ENDPOINT", "ENCRYPTION_KEYS", "aws_region"] {
+            assert!(!is_known(standard), "{standard}");
         }
     }
 
