@@ -29,6 +29,14 @@ pub enum Error {
         /// What is wrong.
         reason: String,
     },
+    /// A backup's old points were deleted, and then the run failed.
+    #[error("{error}. The backup's points before {first} had expired, and were deleted")]
+    AfterExpiry {
+        /// Why the run failed.
+        error: Box<Self>,
+        /// The backup's first point now.
+        first: Moment,
+    },
     /// The restored cluster would break one of a restore's rules.
     #[error("{name}: {refusal}{}", refusal.flag_advice())]
     Refused {
@@ -119,6 +127,14 @@ pub enum Error {
 }
 
 impl Error {
+    /// A run that fails must still report the points that it has deleted.
+    pub(crate) fn after_expiry(self, expired_before: Option<Moment>) -> Self {
+        match expired_before {
+            Some(first) => Self::AfterExpiry { error: Box::new(self), first },
+            None => self,
+        }
+    }
+
     pub(crate) fn unusable(name: impl Display, reason: impl Display) -> Self {
         Self::Unusable { name: name.to_string(), reason: reason.to_string() }
     }

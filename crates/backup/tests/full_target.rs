@@ -75,6 +75,7 @@ async fn a_full_target_deletes_old_points_and_keeps_its_latest_state() {
     }
     let failure = back_up(retention).await.unwrap_err().to_string();
     assert!(failure.starts_with(&store.describe()) && failure.contains("a shorter --retention"), "{failure}");
+    assert!(failure.ends_with("had expired, and were deleted"), "{failure}");
     assert!(store.get(&first_chunk).await.unwrap().is_none());
     assert_eq!(latest().await, 2);
 
@@ -82,4 +83,27 @@ async fn a_full_target_deletes_old_points_and_keeps_its_latest_state() {
     let done = back_up(retention).await.unwrap();
     assert!(!done.copied.repaired, "the deleted points are not copied again");
     assert_eq!(latest().await, 3);
+}
+
+#[tokio::test]
+async fn a_source_with_another_history_deletes_no_point() {
+    let directory = tempfile::tempdir().unwrap();
+    let bucket = async |name: &str| KeyedBucket::without_keys(open(&directory.path().join(name)).await);
+    let (source, other, target) = (bucket("source").await, bucket("other").await, bucket("backup").await);
+    let back_up = async |source: &KeyedBucket, retention| {
+        backup(&timeline(source).await, target.clone(), Some(Retention::For(retention)), Verification::Share).await
+    };
+
+    snapshot_of_first_entry(&source, &put(&source, 1).await).await;
+    put(&source, 2).await;
+    back_up(&source, Duration::from_hours(1)).await.unwrap();
+
+    let retention = Duration::from_millis(50);
+    tokio::time::sleep(2 * retention).await;
+    for index in 1..=3 {
+        put(&other, index).await;
+    }
+    let failure = back_up(&other, retention).await.unwrap_err().to_string();
+    assert!(failure.contains("another cluster or history"), "{failure}");
+    assert!(target.get(&layout::chunk(ChunkSeq(1))).await.unwrap().is_some());
 }

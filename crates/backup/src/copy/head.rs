@@ -4,7 +4,7 @@ use super::plaintext;
 use crate::error::{Error, Result};
 use crate::restore::{check_empty, random};
 use crate::retention::Retention;
-use crate::timeline::Timeline;
+use crate::timeline::{Catalog, Timeline};
 use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce};
 use netsy_bucket::control::placeholder::{
     BackupDetails, BackupState, BackupUpkeep, ClusterObject, Contents, Placeholder,
@@ -108,6 +108,20 @@ impl Head {
         self.replication = source.claims.replication.or(self.replication);
         self.location = source.claims.location.clone().or(self.location.take());
         Ok(())
+    }
+
+    /// Fails if the source's log is shorter than the backup's, or has another chunk where that ends.
+    pub(super) async fn check_history(&self, source: &Timeline, catalog: &Catalog) -> Result<()> {
+        let Some(state) = &self.state else { return Ok(()) };
+        let end = state.end.seq;
+        let mut differs = catalog.end < end;
+        if let Some(object) = catalog.plan(ChunkSeq(end.0.saturating_sub(1))).objects.first()
+            && let Some(expected) = &state.end_checksum
+        {
+            let piece = source.read(*object).await?;
+            differs |= piece.chunks.iter().any(|chunk| chunk.seq == end && hex(chunk.checksum) != *expected);
+        }
+        if differs { Err(self.other_history(source)) } else { Ok(()) }
     }
 
     pub(super) fn other_history(&self, source: &Timeline) -> Error {

@@ -20,8 +20,8 @@ use crate::point::{Gap, Moment, now};
 use crate::retention::Retention;
 use crate::timeline::{Base, Catalog, ReadPlan, Timeline, start_of};
 use copier::Copier;
-use head::{Head, hex};
-use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
+use head::Head;
+use netsy_api::ids::{Revision, UnixMillis};
 use netsy_bucket::control::placeholder::{BackupState, ClusterObject};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::LogPoint;
@@ -95,6 +95,7 @@ fn explain_failed_write(error: Error, target: String) -> Error {
         Error::Read(ReadError::Store(error)) if is_write(error.op) => {
             Error::unusable(target, format_args!("{error}. If it is full, enlarge it or pass a shorter --retention"))
         }
+        Error::AfterExpiry { error, first } => explain_failed_write(*error, target).after_expiry(Some(first)),
         other => other,
     }
 }
@@ -107,7 +108,8 @@ async fn run_once(
 ) -> Result<BackedUp> {
     let mut head = Mutex::new(Head::claim(source, target, retention).await?);
     let expired_first = retention::expire_before_copy(&head, source, retention).await;
-    let (mut done, mut copier) = catch_up(source, head.get_mut(), retention, verification).await?;
+    let caught_up = catch_up(source, head.get_mut(), retention, verification).await;
+    let (mut done, mut copier) = caught_up.map_err(|error| error.after_expiry(expired_first))?;
     // A bucket that its cluster has left may be older than the backup.
     if source.moved_to().is_none() {
         let name = head.get_mut().target().describe();
@@ -197,9 +199,7 @@ impl Run<'_, '_> {
         let previous = self.head.state.clone();
         let previous = previous.as_ref();
         let catalog = source.catalog().await?;
-        if let Some(previous) = previous {
-            self.check_history(&catalog, previous).await?;
-        }
+        self.head.check_history(source, &catalog).await?;
         let (mut state, plan) = match previous.map(|previous| (previous, catalog.plan(previous.end.seq))) {
             Some((previous, plan)) if plan.gap.is_none() && !self.done.copied.repaired => (previous.clone(), plan),
             _ => self.begin_stretch(&catalog, previous).await?,
@@ -210,19 +210,6 @@ impl Run<'_, '_> {
         };
         vouch(&mut state, source, self.done.end);
         Ok(state)
-    }
-
-    /// Fails if the source's log is shorter than the backup's, or has another chunk where that ends.
-    async fn check_history(&self, catalog: &Catalog, previous: &BackupState) -> Result<()> {
-        let end = previous.end.seq;
-        let mut differs = catalog.end < end;
-        if let Some(object) = catalog.plan(ChunkSeq(end.0.saturating_sub(1))).objects.first()
-            && let Some(expected) = &previous.end_checksum
-        {
-            let piece = self.copier.source.read(*object).await?;
-            differs |= piece.chunks.iter().any(|chunk| chunk.seq == end && hex(chunk.checksum) != *expected);
-        }
-        if differs { Err(self.head.other_history(self.copier.source)) } else { Ok(()) }
     }
 
     /// Starts from the oldest base that leads to the end of the log.

@@ -156,7 +156,9 @@ async fn copy_lost_log(
 impl Run<'_, '_> {
     /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
     pub(super) async fn repair(&mut self, backup: &Timeline, verification: Verification) -> Result<()> {
-        let Some(state) = self.head.state.clone() else { return Ok(()) };
+        if self.head.state.is_none() {
+            return Ok(());
+        }
         let source = self.copier.source;
 
         let theirs = source.catalog().await?;
@@ -186,7 +188,7 @@ impl Run<'_, '_> {
         // Only the same history has the same objects under the same keys.
         let manifests = damaged_manifests(backup);
         if !damaged.is_empty() || !manifests.is_empty() {
-            self.check_history(&theirs, &state).await?;
+            self.head.check_history(source, &theirs).await?;
         }
         for key in manifests {
             self.replace_manifest(backup, &theirs, key).await?;

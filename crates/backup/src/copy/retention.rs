@@ -40,9 +40,16 @@ pub(super) async fn expire_before_copy(
         return None;
     }
 
-    let source_end = async { source.end_of(&source.catalog().await.ok()?).await.ok() };
-    let source_end = source_end.await.map(|end| end.at).unwrap_or_default();
-    expire(head, source, source_end, retention).await.ok()?
+    // The time of another history says nothing about this backup's points.
+    let catalog = source.catalog().await.ok()?;
+    head.lock().await.check_history(source, &catalog).await.ok()?;
+
+    let source_end = source.end_of(&catalog).await.map(|end| end.at).unwrap_or_default();
+    match expire(head, source, source_end, retention).await {
+        Ok(first) => first,
+        Err(Error::AfterExpiry { first, .. }) => Some(first),
+        Err(_) => None,
+    }
 }
 
 /// Returns the backup's new first point, if older ones were deleted. `source_end` is the source's last entry, or the default
@@ -142,7 +149,10 @@ async fn delete_before(
     for keys in unused {
         delete_all(&**bucket, keys).await?;
     }
-    if is_recorded { Ok(()) } else { record().await }
+    if is_recorded {
+        return Ok(());
+    }
+    record().await.map_err(|error| error.after_expiry(Some(Moment::of_snapshot(first))))
 }
 
 /// Whether the log after the snapshot reaches the end of a stretch that it lies in.
