@@ -98,7 +98,10 @@ pub(crate) fn install_again(world: &Arc<World>, turn: Turn) {
         world.machine(spare).faults.cut.fill(u64::from(u32::MAX));
         let opened = process.run(open(process.clone(), foreign_config(&world, spare), false)).await;
         match refusal(&opened) {
-            Some(Refusal::PrefixInUse { .. }) => world.journal.count("second installation refused"),
+            // The spare machine's name is still registered if it has been a member.
+            Some(Refusal::PrefixInUse { .. } | Refusal::NameInUse { is_remote: true, .. }) => {
+                world.journal.count("second installation refused");
+            }
             _ => world.journal.violation(format!("a second installation was not refused: {opened:?}")),
         }
         process.kill();

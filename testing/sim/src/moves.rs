@@ -42,9 +42,17 @@ impl World {
         }
 
         let store = locations.others.get_mut(&location).expect("a bucket of this run");
+        let end_before = store.last_chunk().map(|(seq, _)| seq);
         let result = act(store);
         let moves = |store: &Store| store.read::<ClusterManifest>(layout::CLUSTER).map_or(0, |found| found.moves());
         let current = &mut *self.store.lock();
+        if let Some((seq, chunk)) = store.last_chunk()
+            && Some(seq) > end_before
+            && let Some(checks) = &current.checks
+        {
+            checks.chunk_written_to_old_bucket(&mut self.log.lock(), chunk);
+        }
+
         if moves(store) > moves(current) {
             if self.journal.counted("bucket_move_complete") == 0 {
                 self.journal

@@ -24,6 +24,8 @@ pub(crate) struct CommittedLog {
     pub(crate) entries: Entries,
     /// The entries of the object log.
     pub(crate) uploaded: Vec<Arc<Entry>>,
+    /// The last entry of a chunk that reached a bucket after the cluster had left it.
+    pub(crate) uploaded_to_old_bucket: LogIndex,
     /// The log as it was before each recovery (R12).
     pub(crate) branches: Vec<Branch>,
     pub(crate) recovery_requested: bool,
@@ -76,6 +78,7 @@ impl CommittedLog {
             journal,
             entries: Entries::new(),
             uploaded: vec![],
+            uploaded_to_old_bucket: LogIndex(0),
             branches: vec![],
             recovery_requested: false,
             without_database: vec![],
@@ -131,7 +134,9 @@ impl CommittedLog {
                         .violation(format!("{node} reports entry {commit} of term {} in term {term}", entry.term));
                 }
             }
-            Observation::Trimmed(index) if index.0 > self.uploaded.len() as u64 => {
+            Observation::Trimmed(index)
+                if index.0 > self.uploaded.len() as u64 && index > self.uploaded_to_old_bucket =>
+            {
                 let uploaded = self.uploaded.len();
                 self.journal
                     .violation(format!("{node} deleted rows of entry {index}, but the object log ends at {uploaded}"));

@@ -66,6 +66,17 @@ impl ObjectChecks {
         }
     }
 
+    /// R31: a deposed Primary that has not heard of a move may still extend the old bucket's log, but only with committed entries.
+    pub(crate) fn chunk_written_to_old_bucket(&self, log: &mut CommittedLog, bytes: &Bytes) {
+        match decode_chunk_with(bytes, self.keys.key_of(bytes)).map(|chunk| chunk.meta.last_index) {
+            Ok(last) if last.0 == 0 || log.entries.contains_key(&last) => {
+                log.uploaded_to_old_bucket = log.uploaded_to_old_bucket.max(last);
+            }
+            Ok(last) => self.journal.violation(format!("an old bucket got entry {last}, which is not committed")),
+            Err(error) => self.journal.violation(format!("an old bucket got a bad chunk: {error}")),
+        }
+    }
+
     pub(crate) fn deleted(&self, key: &str) {
         let Some(seq) = layout::parse_chunk(key).filter(|_| !self.has_gaps) else { return };
         self.journal.count("chunk deleted");

@@ -4,6 +4,7 @@ use crate::checks::objects::ObjectChecks;
 use crate::journal::Journal;
 use crate::world::World;
 use bytes::Bytes;
+use netsy_api::ids::ChunkSeq;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::{JsonObject, Registration};
 use netsy_objects::bucket::Tagged;
@@ -23,6 +24,11 @@ pub(crate) struct Store {
 impl Store {
     pub(crate) fn new(journal: Option<Arc<Journal>>) -> Self {
         Self { objects: BTreeMap::new(), checks: journal.map(ObjectChecks::new), next_write: BTreeMap::new() }
+    }
+
+    /// The number and the contents of the last chunk.
+    pub(crate) fn last_chunk(&self) -> Option<(ChunkSeq, &Bytes)> {
+        self.objects.iter().rev().find_map(|(key, object)| Some((layout::parse_chunk(key)?, &object.bytes)))
     }
 
     pub(crate) fn read<T: JsonObject>(&self, key: &str) -> Option<T> {
