@@ -4,6 +4,8 @@
 //! With more, each run before the time is a candidate for the cut, and implies that the runs on the wrong side of it have
 //! wrong times. A candidate fits if the remaining times are in order, or if a pause in them is long enough to be the jump
 //! that a step back has reversed. Unless exactly one fits, the time is refused.
+//!
+//! A jump near the time may be one end of a wrong clock's stretch, whose other end can lie anywhere. The whole log is then read.
 
 use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
@@ -18,12 +20,21 @@ const STEP_BACK_MAX_MS: i64 = 1_000;
 /// A log that crosses one time more often has no usable clock.
 const CROSSINGS_MAX: usize = 1_000;
 
+/// How much of the log is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    NearTime,
+    Whole,
+}
+
 impl Timeline {
     pub(super) async fn last_entry_at(&self, time: UnixMillis) -> Result<LogIndex> {
         self.progress.begin("finding the time");
+        let mut extent = Extent::NearTime;
         let (crossings, gap) = loop {
-            match self.read_crossings(&self.catalog().await?, time).await {
+            match self.read_crossings(&self.catalog().await?, time, extent).await {
                 Ok((_, Some(gap))) if self.note(gap.clone())? => {}
+                Ok((crossings, _)) if crossings.needs_whole_log() => extent = Extent::Whole,
                 Ok(found) => break found,
                 Err(error) => drop(self.note(error)?),
             }
@@ -49,6 +60,7 @@ impl Timeline {
         &self,
         catalog: &Catalog,
         time: UnixMillis,
+        extent: Extent,
     ) -> Result<(Crossings, Option<ReadError>), ReadError> {
         let created_at = |base: &Base| base.as_ref().map_or(UnixMillis(i64::MIN), |snapshot| snapshot.created_at);
         let mut samples: Vec<_> = catalog.bases.iter().map(created_at).collect();
@@ -56,10 +68,14 @@ impl Timeline {
         if catalog.bases.last().is_some_and(|newest| start_of(newest).last_index < end.index) {
             samples.push(end.at.time);
         }
-        let (first, last) = window(&samples, time);
+        let (first, last) = match extent {
+            Extent::NearTime => window(&samples, time),
+            Extent::Whole => (0, samples.len()),
+        };
         let until = catalog.bases.get(last).map(|base| start_of(base).seq);
 
         let mut crossings = Crossings::new(time);
+        crossings.is_partial = first > 0 || until.is_some();
         let mut gap = None;
         let mut reached = None;
         for base in catalog.bases.iter().skip(first) {
@@ -69,7 +85,7 @@ impl Timeline {
             }
 
             if let Some(snapshot) = base {
-                crossings.begin(snapshot.last_index, Moment::of_snapshot(snapshot));
+                crossings.push_snapshot(snapshot.last_index, Moment::of_snapshot(snapshot));
             }
 
             let plan = catalog.plan(log.seq);
@@ -193,18 +209,44 @@ struct Crossings {
     time: UnixMillis,
     earlier: Vec<Crossing>,
     current: Crossing,
+    /// The log has entries that are not read.
+    is_partial: bool,
+    /// The time of the last entry.
+    previous: Option<UnixMillis>,
+    /// Two consecutive entries are further apart than clocks normally are.
+    may_have_jumped: bool,
 }
 
 impl Crossings {
     fn new(time: UnixMillis) -> Self {
-        Self { time, earlier: vec![], current: Crossing::default() }
+        Self {
+            time,
+            earlier: vec![],
+            current: Crossing::default(),
+            is_partial: false,
+            previous: None,
+            may_have_jumped: false,
+        }
+    }
+
+    fn needs_whole_log(&self) -> bool {
+        self.is_partial && self.may_have_jumped
     }
 
     fn is_past(&self) -> bool {
         self.current.after.is_some()
     }
 
-    /// A snapshot is begun after its last entry, and perhaps after the next ones, so its time joins no run.
+    /// A snapshot is begun after its last entry, and perhaps after the next ones. So its time joins a run only if it lies
+    /// before an earlier entry's, which shows a step back.
+    fn push_snapshot(&mut self, index: LogIndex, moment: Moment) {
+        if self.previous.is_some_and(|previous| moment.time < previous) {
+            self.push(index, moment);
+        } else {
+            self.begin(index, moment);
+        }
+    }
+
     fn begin(&mut self, index: LogIndex, moment: Moment) {
         if moment.time <= self.time {
             self.cross_back();
@@ -213,6 +255,9 @@ impl Crossings {
     }
 
     fn push(&mut self, index: LogIndex, moment: Moment) {
+        let previous = self.previous.replace(moment.time).unwrap_or(moment.time);
+        self.may_have_jumped |= moment.time.0.abs_diff(previous.0) > CLOCK_SKEW_MAX_MS.unsigned_abs();
+
         if moment.time <= self.time {
             self.begin(index, moment);
             Run::extend(&mut self.current.before, moment.time);
@@ -235,7 +280,7 @@ impl Crossings {
 
     fn cut(self, now: UnixMillis) -> Cut {
         let is_past = self.is_past();
-        let Self { time, earlier: mut all, mut current } = self;
+        let Self { time, earlier: mut all, mut current, .. } = self;
         // The present follows the last entry, which exposes a clock that is still ahead.
         Run::extend(&mut current.after, UnixMillis(now.max(time).0.saturating_add(CLOCK_SKEW_MAX_MS)));
         all.push(current);
@@ -316,6 +361,17 @@ mod tests {
         assert!(matches!(cut(&[1, 20, 40, 11, 25, 35, 70], 12), Cut::Ambiguous(_)));
         // The clock was set back for good, and passed the time twice.
         assert_eq!(cut(&[10, 24, 30, 20, 26], 25), Cut::Ambiguous(Revision(2)));
+    }
+
+    #[test]
+    fn a_snapshot_after_a_gap_is_not_taken_at_a_time_that_is_behind() {
+        let moment = |number, time| Moment { revision: Revision(number), time: minutes(time) };
+        let mut crossings = Crossings::new(minutes(25));
+        crossings.push(LogIndex(1), moment(1, 10));
+        crossings.interrupt();
+        crossings.push_snapshot(LogIndex(3), moment(3, -500));
+        crossings.push(LogIndex(4), moment(4, 40));
+        assert!(matches!(crossings.cut(minutes(100)), Cut::Ambiguous(_)));
     }
 
     #[test]

@@ -124,6 +124,11 @@ impl Life {
         UnixMillis(self.start.0 + (minute as i64 + self.clock_error_minutes) * MINUTE_MS)
     }
 
+    /// The minute that each of these `entries` carries.
+    pub fn clock_minutes(&self, entries: usize) -> Vec<i64> {
+        self.log[..entries].iter().map(|(_, entry)| (entry.time.0 - self.start.0) / MINUTE_MS).collect()
+    }
+
     /// Whether the last of these `entries` carries a wrong time, so that no step back shows the jump.
     pub fn ends_with_wrong_clock(&self, entries: usize) -> bool {
         self.log[entries - 1].1.time.0 != self.start.0 + entries as i64 * MINUTE_MS

@@ -40,6 +40,14 @@ async fn every_restore_meets_the_rules_or_is_refused_with_a_remedy() {
     }
 }
 
+/// In these lives, two snapshots fall into the minutes in which the clock is behind.
+#[tokio::test]
+async fn a_clock_that_is_wrong_across_several_snapshots_selects_no_wrong_point() {
+    for seed in [63, 1015] {
+        run(seed, None).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_weakened_variant_of_each_rule_is_caught() {
     for (rule, seed) in [

@@ -31,7 +31,10 @@ pub struct Violation {
 
 pub async fn check(outcome: &Outcome, source: &Source, life: &Life) -> Result<(), Violation> {
     let require = |rule, holds: bool| {
-        let details = format!("{:?} of {:?} gave revision {}", outcome.attempt, source.path, outcome.revision);
+        let Outcome { attempt, revision, .. } = outcome;
+        let minutes = life.clock_minutes(source.entries);
+        let revisions = Vec::from_iter(life.states[1..=source.entries].iter().map(|state| state.revision.0));
+        let details = format!("{attempt:?} of {:?} gave {revision} of {revisions:?} at {minutes:?}", source.path);
         if holds { Ok(()) } else { Err(Violation { rule: Some(rule), details }) }
     };
     let restored = read(outcome, &outcome.attempt.keys).await.expect("the restored cluster");
@@ -80,8 +83,8 @@ fn acceptable_entries(outcome: &Outcome, source: &Source, life: &Life) -> Vec<us
         },
         Wanted::Revision(revision) => all.filter(|&entry| life.states[entry].revision == revision).collect(),
 
-        // A jump that no step back has shown yet leaves only the Primary's clock to go by.
-        Wanted::AfterMinute(minute) if flags.allow_incomplete || life.ends_with_wrong_clock(source.entries) => {
+        // A jump that no step back shows leaves only the Primary's clock to go by.
+        Wanted::AfterMinute(minute) if flags.allow_incomplete || may_hide_jump(source, life) => {
             let time = life.time_after(minute);
             let is_before = |entry: usize| entry == 0 || life.log[entry - 1].1.time <= time;
             let is_last = |entry: usize| flags.allow_incomplete || entry == source.entries || !is_before(entry + 1);
@@ -89,6 +92,12 @@ fn acceptable_entries(outcome: &Outcome, source: &Source, life: &Life) -> Vec<us
         }
         Wanted::AfterMinute(minute) => vec![minute],
     }
+}
+
+/// Whether the step back lies beyond the source's end, or may lie in its damage.
+fn may_hide_jump(source: &Source, life: &Life) -> bool {
+    let is_damaged = matches!(source.kind, Kind::Backup { is_damaged: true });
+    life.ends_with_wrong_clock(source.entries) || (is_damaged && life.has_wrong_clock(source.entries))
 }
 
 fn has_data_of(restored: &State, expected: &ModelState) -> bool {
