@@ -24,6 +24,7 @@ const DETAILS: BackupDetails = BackupDetails {
     retention_ms: Some(86_400_000),
     replication: None,
     location: None,
+    data_key: None,
 };
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 

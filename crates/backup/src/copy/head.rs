@@ -13,6 +13,7 @@ use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyedBucket, lacks_key};
 use netsy_bucket::log::ObjectLog;
 use netsy_bucket::read::ReadError;
+use netsy_objects::layout::KeyId;
 use netsy_objects::retry::retried;
 use netsy_objects::{Version, layout};
 use netsy_runtime::progress::Progress;
@@ -25,6 +26,7 @@ pub(super) struct Head {
     cluster_uid: Option<ClusterIdentity>,
     pub(super) replication: Option<Replication>,
     location: Option<String>,
+    data_key: Option<KeyId>,
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
     pub(super) state: Option<BackupState>,
@@ -60,6 +62,7 @@ impl Head {
                 cluster_uid,
                 replication,
                 location,
+                data_key: source.claims.data_key,
                 retention,
                 state: None,
                 upkeep: BackupUpkeep::default(),
@@ -69,7 +72,7 @@ impl Head {
             return Ok(head);
         };
 
-        let BackupDetails { cluster_uid, retention_ms, replication, location } = found.details();
+        let BackupDetails { cluster_uid, retention_ms, replication, location, data_key } = found.details();
         let Contents::Backup { origin: known, state } = found.holds else {
             return Err(Error::unusable(target.describe(), found.refusal()));
         };
@@ -85,6 +88,7 @@ impl Head {
             cluster_uid,
             replication,
             location,
+            data_key,
             retention,
             state,
             upkeep: found.upkeep,
@@ -98,7 +102,7 @@ impl Head {
     }
 
     /// Fails for another cluster. The next save records the source's identity, if the backup predates it, and the
-    /// source's replication settings and location.
+    /// source's replication settings, location and data key.
     pub(super) fn adopt_identity(&mut self, source: &Timeline) -> Result<()> {
         let differs = self.cluster_uid.zip(source.cluster_uid()).is_some_and(|(own, other)| own != other);
         if differs || self.log.cluster_id() != source.cluster_id() {
@@ -107,6 +111,7 @@ impl Head {
         self.cluster_uid = self.cluster_uid.or(source.cluster_uid());
         self.replication = source.claims.replication.or(self.replication);
         self.location = source.claims.location.clone().or(self.location.take());
+        self.data_key = source.claims.data_key;
         Ok(())
     }
 
@@ -175,6 +180,7 @@ impl Head {
             retention_ms: self.retention.millis(),
             replication: self.replication,
             location: self.location.clone(),
+            data_key: self.data_key,
         };
         let mut placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
         placeholder.upkeep = self.upkeep.clone();

@@ -78,9 +78,13 @@ pub(super) async fn last_state(timeline: &Timeline) -> Result<LaterState> {
 /// The point does not matter: a cluster that encrypts protects its past too.
 pub(super) async fn encryption(timeline: &Timeline) -> Result<Encryption> {
     let bucket = &**timeline.log.bucket();
+    let stored_keys = KeyObject::list(bucket).await?;
+    // A follower copies a new data key only with the first object that needs it.
+    let recorded = timeline.claims.data_key.filter(|key| stored_keys.contains(key));
     let current = match timeline.claims.encryption {
         Some(state) => Some(state.key),
-        None if KeyObject::list(bucket).await?.is_empty() => return Ok(Encryption::Plaintext),
+        None if stored_keys.is_empty() => return Ok(Encryption::Plaintext),
+        None if recorded.is_some() => recorded,
         None => unless_unreadable(key_of_newest_object(timeline).await)?.flatten(),
     };
 
@@ -89,7 +93,7 @@ pub(super) async fn encryption(timeline: &Timeline) -> Result<Encryption> {
     Ok(stored.map_or(Encryption::By(vec![]), |(stored, _)| Encryption::ByDataKey(stored)))
 }
 
-/// A backup names no current data key. The order of its objects shows that key, whatever the clocks said.
+/// For a backup that records no current data key. The order of its objects shows that key, whatever the clocks said.
 async fn key_of_newest_object(timeline: &Timeline) -> Result<Option<KeyId>> {
     let bucket = &**timeline.log.bucket();
     let catalog = timeline.catalog().await?;

@@ -12,6 +12,7 @@ use netsy_bucket::control::placeholder::{ClusterObject, Contents};
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::read::ReadError;
+use netsy_objects::layout::KeyId;
 use netsy_objects::retry::{list_all, retried};
 use netsy_objects::{Bucket, layout};
 use netsy_protocol::quorum::QuorumRule;
@@ -33,6 +34,8 @@ pub(crate) struct Claims {
     pub(crate) location: Option<String>,
     /// `None` for a backup, which may hold both plaintext and encrypted objects.
     pub(crate) encryption: Option<EncryptionState>,
+    /// The data key of the cluster's new objects.
+    pub(crate) data_key: Option<KeyId>,
     /// `None` unless it is a backup.
     pub(crate) retention: Option<Retention>,
     pub(crate) reach: Option<LogReach>,
@@ -91,6 +94,7 @@ impl Claims {
                     replication: details.replication,
                     location: details.location,
                     encryption: None,
+                    data_key: details.data_key,
                     retention: Some(Retention::from_millis(details.retention_ms)),
                     reach: Some(LogReach::from(&state.end)),
                     records_end: true,
@@ -114,6 +118,7 @@ impl Claims {
         let reach = fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         let has_every_write =
             manifest.is_some_and(|manifest| commits_only_in_bucket(manifest) && manifest.left_for().is_none());
+        let encryption = manifest.and_then(ClusterManifest::encryption);
 
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
@@ -121,7 +126,8 @@ impl Claims {
             client_urls: vec![],
             replication: manifest.map(ClusterManifest::replication),
             location: Some(bucket.describe()),
-            encryption: manifest.and_then(ClusterManifest::encryption),
+            encryption,
+            data_key: encryption.map(|state| state.key),
             retention: None,
             reach,
             records_end: manifest.is_some() || reach.is_some(),

@@ -48,6 +48,12 @@ async fn a_clock_that_is_wrong_across_several_snapshots_selects_no_wrong_point()
     }
 }
 
+/// In this life, a backup loses its only object under the data key that replaced a leaked one.
+#[tokio::test]
+async fn damage_to_a_backup_does_not_bring_back_a_withdrawn_key() {
+    run(1120, None).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_weakened_variant_of_each_rule_is_caught() {
     for (rule, seed) in [

@@ -9,7 +9,7 @@ use crate::format::LogPoint;
 use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce, UnixMillis};
 use netsy_objects::bucket::{Bucket, Version};
-use netsy_objects::layout;
+use netsy_objects::layout::{self, KeyId};
 use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::retried;
 use serde::{Deserialize, Serialize};
@@ -59,6 +59,8 @@ pub struct BackupDetails {
     pub replication: Option<Replication>,
     /// The URL of the cluster's own bucket at the last run, if that run recorded it.
     pub location: Option<String>,
+    /// The data key of the cluster's new objects at the last run, if that run recorded it.
+    pub data_key: Option<KeyId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,6 +88,8 @@ enum StoredContents {
         replication: Option<Replication>,
         #[serde(skip_serializing_if = "Option::is_none")]
         location: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        data_key: Option<KeyId>,
         #[serde(default, skip_serializing_if = "BackupUpkeep::is_empty")]
         upkeep: BackupUpkeep,
     },
@@ -97,9 +101,18 @@ impl From<Stored> for Placeholder {
             StoredContents::UnfinishedRestore => {
                 (Contents::UnfinishedRestore, BackupDetails::default(), BackupUpkeep::default())
             }
-            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location, upkeep } => (
+            StoredContents::Backup {
+                origin,
+                state,
+                cluster_uid,
+                retention_ms,
+                replication,
+                location,
+                data_key,
+                upkeep,
+            } => (
                 Contents::Backup { origin, state },
-                BackupDetails { cluster_uid, retention_ms, replication, location },
+                BackupDetails { cluster_uid, retention_ms, replication, location, data_key },
                 upkeep,
             ),
         };
@@ -109,12 +122,19 @@ impl From<Stored> for Placeholder {
 
 impl From<Placeholder> for Stored {
     fn from(Placeholder { schema_version, cluster_id, nonce, holds, details, upkeep }: Placeholder) -> Self {
-        let BackupDetails { cluster_uid, retention_ms, replication, location } = details;
+        let BackupDetails { cluster_uid, retention_ms, replication, location, data_key } = details;
         let holds = match holds {
             Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
-            Contents::Backup { origin, state } => {
-                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication, location, upkeep }
-            }
+            Contents::Backup { origin, state } => StoredContents::Backup {
+                origin,
+                state,
+                cluster_uid,
+                retention_ms,
+                replication,
+                location,
+                data_key,
+                upkeep,
+            },
         };
         Self { schema_version, cluster_id, nonce, holds }
     }
