@@ -391,6 +391,7 @@ impl World {
 
     fn crash(self: &Arc<Self>, node: usize, down: u64, disk: DiskFate) -> bool {
         match self.process(node) {
+            Some(_) if self.machine(node).is_being_added => return false,
             Some(process) => process.kill(),
             None if self.machine(node).data_dir().exists() => return false,
             // A machine that has never run joins this way.

@@ -44,7 +44,9 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
         }
         // Run `member add`, empty the data directory, and start with `--initial-cluster-state=existing`.
         (Refusal::Removed(_) | Refusal::NotAdded { .. }, Some(Awaited::Removal { as_learner })) => {
+            world.machine(machine).is_being_added = true;
             add(world, machine, as_learner).await;
+            world.machine(machine).is_being_added = false;
         }
         // Move the data directory away.
         (Refusal::OtherCluster { .. }, Some(Awaited::ForeignDisk)) => world.machine(machine).awaited = None,

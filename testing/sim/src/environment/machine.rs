@@ -20,6 +20,8 @@ pub(crate) struct Machine {
     pub(crate) process: Option<Arc<Process>>,
     pub(crate) next_mistake: Option<(Mistake, Turn)>,
     pub(crate) awaited: Option<Awaited>,
+    /// The operator is adding its member again. That runs as a task of the refused process, so no crash may end it.
+    pub(crate) is_being_added: bool,
     index: usize,
     /// That of its member, which gets a generated one when it is added again.
     pub(crate) node_id: NodeId,
@@ -100,6 +102,7 @@ impl Machine {
             process: None,
             next_mistake: None,
             awaited: None,
+            is_being_added: false,
             index,
             node_id: node_id(index),
             location: 0,
