@@ -89,7 +89,9 @@ async fn a_full_target_deletes_old_points_and_keeps_its_latest_state() {
 async fn a_source_with_another_history_deletes_no_point() {
     let directory = tempfile::tempdir().unwrap();
     let bucket = async |name: &str| KeyedBucket::without_keys(open(&directory.path().join(name)).await);
-    let (source, other, target) = (bucket("source").await, bucket("other").await, bucket("backup").await);
+    let source = bucket("source").await;
+    let other = bucket("other").await;
+    let target = bucket("backup").await;
     let back_up = async |source: &KeyedBucket, retention| {
         backup(&timeline(source).await, target.clone(), Some(Retention::For(retention)), Verification::Share).await
     };
