@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::etcd_mode::members::Members;
-use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest};
+use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest, StatusRequest};
 use netsy_e2e::ops::put;
 use netsy_e2e::{Server, eventually};
 use netsy_harness::Process;
@@ -173,6 +173,30 @@ async fn a_killed_restore_starts_no_cluster_and_can_be_run_again() {
     assert_eq!(keys_at(&target.node(1).client().await, 0).await, keys);
 }
 
+/// An entry that the Primary creates after the others have stopped is never uploaded, and leaves the bucket in doubt. So this
+/// waits for the entry that records the members' starts, which follows the first write, and causes no election.
+async fn stop_when_settled(servers: &mut [Server]) {
+    let status = async |server: &Server| {
+        server.client().await.maintenance().status(StatusRequest {}).await.unwrap().into_inner()
+    };
+    let mut is_leader = vec![];
+    for server in &*servers {
+        let settled = netsy_e2e::retry(60, async || {
+            let status = status(server).await;
+            let has_both_entries = status.raft_applied_index - status.raft_term >= 2;
+            has_both_entries.then_some(status).ok_or("the starts are not recorded".to_owned())
+        });
+        let status = settled.await;
+        is_leader.push(status.leader == status.header.unwrap().member_id);
+    }
+
+    let mut in_order: Vec<_> = servers.iter_mut().zip(is_leader).collect();
+    in_order.sort_by_key(|(_, is_leader)| *is_leader);
+    for (server, _) in in_order {
+        server.stop().await;
+    }
+}
+
 #[tokio::test]
 async fn members_that_keep_their_votes_vouch_for_their_bucket_only_with_a_graceful_stop() {
     let mut members = Members::new(3, "http", &[]);
@@ -181,9 +205,7 @@ async fn members_that_keep_their_votes_vouch_for_their_bucket_only_with_a_gracef
     let bucket = members.storage().1;
 
     members.servers[0].client().await.put("key", "").await;
-    for server in &mut members.servers {
-        server.stop().await;
-    }
+    stop_when_settled(&mut members.servers).await;
     assert!(restore_into(&Nodes::new(1, ""), &bucket, &[]).unwrap().contains("Restored 1 key "));
 
     members.start().await;
