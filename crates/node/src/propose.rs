@@ -14,10 +14,10 @@ use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Deferred, FromDisk, Need, Proposal, Reply, Response, Written};
 use crate::write::rules::confirmation_rule;
 use netsy_api::writer::Writer;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
 use netsy_runtime::memory;
-use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ const WAITING_RESPONSES_MAX: usize = 100_000;
 /// R10: no write is acknowledged with less durability than a member has stated. A delegation needs an empty entry, which no
 /// client sees.
 fn awaits_durability(change: &Change) -> bool {
-    !matches!(change, Change::NoOp) && !is_mutant("WritesBeforeStatedDurability")
+    !matches!(change, Change::NoOp) && !is_mutant(Mutant::WritesBeforeStatedDurability)
 }
 
 pub(crate) struct Proposer {

@@ -5,7 +5,7 @@
 //! so reading the object reveals who wrote it.
 
 use crate::layout;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -268,10 +268,10 @@ fn with_unknown_outcome(mut error: BucketError, unclear: bool) -> BucketError {
 
 /// R1, R3, R6: no write replaces a version that its caller has not read, whether it is a swap or a creation.
 fn may_overwrite(key: &str, is_swap: bool) -> bool {
-    if is_mutant(if is_swap { "BlindManifestWrite" } else { "BlindFirstManifest" }) {
+    if is_mutant(if is_swap { Mutant::BlindManifestWrite } else { Mutant::BlindFirstManifest }) {
         return key == layout::CLUSTER;
     }
-    if is_mutant("OverwriteChunks") {
+    if is_mutant(Mutant::OverwriteChunks) {
         return key.starts_with(layout::LOG);
     }
     false

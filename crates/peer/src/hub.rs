@@ -6,9 +6,9 @@ use crate::handler::{Direction, Handler, LocalNode, PeerEvent};
 use crate::link::Link;
 use crate::traffic::Traffic;
 use netsy_api::ids::NodeId;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_net::LogRateLimit;
 use netsy_net::tls::PeerTls;
-use netsy_runtime::simulation::is_mutant;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl Slot {
 
 /// Whether the peer has opened the reverse streams on its connection.
 fn carries_requests(incoming: &Link) -> bool {
-    incoming.client_side.get().is_some() && !is_mutant("RequestsNeedOwnConnection")
+    incoming.client_side.get().is_some() && !is_mutant(Mutant::RequestsNeedOwnConnection)
 }
 
 impl Hub {

@@ -27,8 +27,6 @@ pub struct Boot {
     pub unregistered: Option<u64>,
     /// How long all must be well before this node makes fewer requests to object storage.
     pub steady_after: Millis,
-    /// The rule that this engine breaks.
-    pub mutant: Option<crate::mutant::Mutant>,
 }
 
 impl From<Start> for Boot {
@@ -43,7 +41,6 @@ impl From<Start> for Boot {
             log_end: LogIndex(0),
             unregistered: None,
             steady_after: STEADY_AFTER,
-            mutant: None,
         }
     }
 }

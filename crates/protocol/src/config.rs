@@ -114,7 +114,6 @@ pub(crate) struct Config {
     pub(crate) keeps_vote: bool,
     /// This node stays a voter when it stops, if the others form a quorum.
     pub(crate) may_rest: bool,
-    pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 
 impl Config {

@@ -27,7 +27,6 @@ use crate::manifest::Manifest;
 use crate::manifest_view::{ManifestRead, ManifestView};
 use crate::membership::registry::Registry;
 use crate::message::{Message, PeerMessage, ToPrimary};
-use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
 use crate::read::index::{ReplicaReads, confirm_response};
@@ -38,6 +37,7 @@ use crate::replication::replica::Replica;
 use crate::replication::watch_floor::WatchFloor;
 use crate::witness::Witness;
 use netsy_api::ids::{LogIndex, NodeId, Term};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// Whether the writer may create entries now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,8 +79,8 @@ pub struct Engine {
 }
 
 /// R9: a Primary that serves has waited for the read leases of its predecessors.
-fn has_waited_out_leases(primary: &Primary, now: Millis, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, LeaseWaitForWritesOnly) {
+fn has_waited_out_leases(primary: &Primary, now: Millis) -> bool {
+    if is_mutant(Mutant::LeaseWaitForWritesOnly) {
         return now >= primary.lease_wait_until;
     }
     true
@@ -99,7 +99,6 @@ impl Engine {
             log_end,
             unregistered,
             steady_after,
-            mutant,
         } = boot;
         let Start { cluster_id, me, address, settings, stored, seed, nodes } = start;
         let mut random = Random::new(seed);
@@ -120,10 +119,10 @@ impl Engine {
             primary: None,
             reads,
             watches: WatchFloor::default(),
-            witness: Witness::new(stamps, unregistered, mutant),
+            witness: Witness::new(stamps, unregistered),
             delegations: Delegations::new(delegation, log_end),
             watermarks: Watermarks::default(),
-            config: Config { me, cluster_id, address, settings, initial_elections, keeps_vote, may_rest, mutant },
+            config: Config { me, cluster_id, address, settings, initial_elections, keeps_vote, may_rest },
         };
         if engine.nodes.has_peers() {
             engine.nodes.publish(&mut engine.outbox);
@@ -412,8 +411,7 @@ impl Engine {
                 if self.promised_later_term() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
-                let paused =
-                    self.lifecycle.writes_paused() || !has_waited_out_leases(primary, self.now, self.config.mutant);
+                let paused = self.lifecycle.writes_paused() || !has_waited_out_leases(primary, self.now);
                 if paused { Creating::Paused } else { Creating::Yes }
             }
             _ => Creating::No,

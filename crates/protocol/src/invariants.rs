@@ -50,7 +50,7 @@ impl Engine {
     /// Halts the engine if an invariant does not hold. A mutant is exempt, so that the simulator's checkers must catch
     /// it by its effects.
     pub(crate) fn check_invariants(&mut self) {
-        if self.lifecycle.ended || self.config.mutant.is_some() {
+        if self.lifecycle.ended || netsy_mutants::active_mutant().is_some() {
             return;
         }
         let tracker = self.primary.as_ref().and_then(|primary| primary.tracker.as_ref());
@@ -135,10 +135,11 @@ mod tests {
     }
 
     #[test]
+    #[cfg(debug_assertions)]
     fn a_mutant_is_not_checked() {
-        let mutant = Some(crate::mutant::Mutant::NoSeal);
-        let mut engine = Engine::boot(1_000, crate::boot::Boot { mutant, ..start("a").into() });
+        let mut engine = Engine::boot(1_000, start("a").into());
         forget_a_promise(&mut engine);
-        assert_eq!(step(&mut engine), None);
+        let halt = netsy_mutants::with_mutant(Some(netsy_mutants::Mutant::NoSeal), || step(&mut engine));
+        assert_eq!(halt, None);
     }
 }

@@ -26,11 +26,6 @@ pub mod manifest;
 mod manifest_view;
 mod membership;
 pub mod message;
-#[cfg(feature = "mutants")]
-pub mod mutant;
-#[cfg(not(feature = "mutants"))]
-mod mutant;
-mod mutant_support;
 mod outbox;
 mod random;
 pub mod read;

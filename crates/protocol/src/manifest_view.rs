@@ -6,10 +6,10 @@ use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::event::{BucketResult, ClusterState};
 use crate::manifest::{Manifest, ProcessId};
-use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
 use netsy_api::destination::Destination;
 use netsy_api::ids::Term;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// A manifest read without a response after this long may have stalled, so another may start alongside it.
 pub(crate) const READ_STALLED: Millis = 500;
@@ -176,7 +176,7 @@ impl ManifestView {
 
 /// R1: whether the manifest names this process as the Primary. A term belongs to one session.
 fn names_this_process(primary: &ProcessId, last_led: Term, config: &Config) -> bool {
-    if is_mutant!(config.mutant, ResumeTerm) && last_led == Term(0) {
+    if is_mutant(Mutant::ResumeTerm) && last_led == Term(0) {
         return primary.node_id == config.me.node_id;
     }
     *primary == config.me

@@ -1,6 +1,7 @@
 //! A node's own clocks. Timeouts and measurements use Tokio's clock, which a simulation pauses.
 
-use crate::simulation::{self, Clock, is_mutant};
+use crate::simulation::{self, Clock};
+use netsy_mutants::{Mutant, is_mutant};
 use rustix::time::ClockId;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -34,7 +35,7 @@ pub fn boot_id() -> u64 {
 
 /// R9 (iii): leases are measured on a clock that counts suspended time.
 fn simulated_boot_clock() -> Clock {
-    if is_mutant("ClockStopsAsleep") {
+    if is_mutant(Mutant::ClockStopsAsleep) {
         return Clock::Awake;
     }
     Clock::Boot

@@ -35,8 +35,6 @@ pub trait Simulator: Send + Sync {
     fn disk_error(&self) -> Option<io::Error>;
     /// See [`limit`].
     fn has_small_limits(&self) -> bool;
-    /// The name of the rule that this run breaks on purpose.
-    fn mutant(&self) -> Option<&'static str>;
     /// See [`observe`].
     fn observe(&self, fact: Box<dyn Any>);
 }
@@ -168,12 +166,6 @@ pub fn disk_error() -> Option<io::Error> {
 #[inline]
 pub fn limit<T>(usual: T, small: T) -> T {
     if current().is_some_and(|simulator| simulator.has_small_limits()) { small } else { usual }
-}
-
-/// Whether this run breaks the named rule, to prove that the simulator notices. `netsy_protocol::mutant` lists the names.
-#[inline]
-pub fn is_mutant(name: &str) -> bool {
-    current().is_some_and(|simulator| simulator.mutant() == Some(name))
 }
 
 /// Reports a fact for the simulator's invariant checks.

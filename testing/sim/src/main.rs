@@ -7,7 +7,7 @@
 //!
 //! With `--verdicts`, the seeds are those of the oracle of the status. With `--moves`, each seed moves its cluster to other buckets.
 
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_sim::rare::{hardly_served, unreached};
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::Scenario;

@@ -11,7 +11,7 @@ use crate::world::{World, sleep};
 use crate::{verdicts, workload};
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_history::{Op, Request};
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use std::collections::BTreeMap;
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
@@ -85,7 +85,6 @@ pub(crate) fn simulate<F: Future<Output = RunResult> + Send + 'static>(
     trace: bool,
     script: impl FnOnce(Arc<World>) -> F,
 ) -> RunResult {
-    let mutant = Mutant::ALL.iter().find(|(known, ..)| Some(*known) == mutant).map(|(_, name, _)| *name);
     let directory = tempfile::Builder::new().prefix("netsy-sim-").tempdir_in(scratch()).expect("a temporary directory");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {

@@ -13,9 +13,9 @@ use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::ChunkMeta;
 use netsy_bucket::log::{NewChunk, ObjectLog};
 use netsy_bucket::upkeep::merge::{MergePolicy, MergeRun, merge};
+use netsy_mutants::Mutant;
 use netsy_node::Observation;
 use netsy_objects::layout;
-use netsy_protocol::mutant::Mutant;
 use std::sync::Arc;
 
 /// Whether the checker accepts a watch floor at `floor`, after a compaction was requested at `compaction`.

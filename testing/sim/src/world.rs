@@ -10,6 +10,7 @@ use crate::moves::Locations;
 use crate::rng::Rng;
 use crate::scenario::{Scenario, Weather};
 use crate::workload::Clients;
+use netsy_mutants::Mutant;
 use netsy_objects::Object;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
-    pub(crate) mutant: Option<&'static str>,
+    pub(crate) mutant: Option<Mutant>,
     pub(crate) scheduler: Scheduler,
     pub(crate) journal: Arc<Journal>,
     pub(crate) rng: Mutex<Rng>,
@@ -48,7 +49,7 @@ impl World {
     /// Data directories are created in `directory`.
     pub(crate) fn new(
         scenario: Scenario,
-        mutant: Option<&'static str>,
+        mutant: Option<Mutant>,
         journal: Arc<Journal>,
         directory: &Path,
     ) -> Arc<Self> {

@@ -3,8 +3,8 @@
 
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_history::Request;
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Encryption, Fault, Loss, Scenario};
 

@@ -1,7 +1,7 @@
 //! An all-clear of `netsy status` is a promise, and a cluster whose machines are replaced or hidden keeps serving.
 
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 

@@ -1,6 +1,6 @@
 //! Mistakes with buckets neither split, replace nor rewind a cluster (R13, R14).
 
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 

@@ -1,6 +1,6 @@
 //! Every mutant must be caught: by a random schedule here, or by a script in another module.
 
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_sim::run::run;
 use netsy_sim::scenario::Scenario;
 use parking_lot::Mutex;
@@ -248,11 +248,8 @@ const RULE_LINES_MAX: usize = 12;
 fn misplaced_switches(code: &str) -> Vec<usize> {
     let lines: Vec<(usize, &str)> =
         code.lines().map(|line| (line.len() - line.trim_start().len(), line.trim_start())).collect();
-    // `is_mutant(name` is the definition, or the choice of the engine's mutant.
-    let is_switch = |text: &str| {
-        let calls = text.contains("mutant!(") || text.contains("is_mutant(") && !text.contains("is_mutant(name");
-        calls && !text.starts_with("//") && !text.contains('$')
-    };
+    let is_switch =
+        |text: &str| text.contains("is_mutant(") && !text.starts_with("//") && !text.contains("fn is_mutant(");
     let is_placed = |at: usize| {
         let head = lines[..at].iter().rposition(|(_, text)| text.contains("fn ") && !text.starts_with("//"))?;
         let (depth, signature) = lines[head];
@@ -296,15 +293,15 @@ fn every_switch_is_in_a_short_rule_function() {
 
 #[test]
 fn misplaced_switches_are_found() {
-    let rule = "fn rule() -> bool {\n    if is_mutant(\"A\") {\n        return true;\n    }\n    real()\n}\n";
+    let rule = "fn rule() -> bool {\n    if is_mutant(Mutant::A) {\n        return true;\n    }\n    real()\n}\n";
     assert!(misplaced_switches(rule).is_empty());
     assert_eq!(misplaced_switches(&format!("async {rule}")), [2]);
     assert_eq!(misplaced_switches(&rule.replace("return true", "step()")), [2]);
-    assert_eq!(misplaced_switches(&rule.replace("real()", "real() || is_mutant!(mutant, B)")), [5]);
-    assert_eq!(misplaced_switches(&rule.replace("true", "is_mutant(\"B\")")), [3]);
+    assert_eq!(misplaced_switches(&rule.replace("real()", "real() || is_mutant(Mutant::B)")), [5]);
+    assert_eq!(misplaced_switches(&rule.replace("true", "is_mutant(Mutant::B)")), [3]);
     assert_eq!(misplaced_switches(&rule.replace("    real()\n", &"    step();\n".repeat(RULE_LINES_MAX))), [2]);
 
-    let expression = "fn rule() -> bool {\n    real() || is_mutant(\"A\")\n}\n";
+    let expression = "fn rule() -> bool {\n    real() || is_mutant(Mutant::A)\n}\n";
     assert!(misplaced_switches(expression).is_empty());
     assert_eq!(misplaced_switches(&format!("async {expression}")), [2]);
     assert_eq!(misplaced_switches(&expression.replace("real()", "step();\n    real()")), [3]);

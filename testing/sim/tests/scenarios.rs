@@ -2,7 +2,7 @@
 
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_history::Request;
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_runtime::simulation::Work;
 use netsy_sim::rare::{OPS, RUNS_MIN, SERVED, hardly_served};
 use netsy_sim::run::{RunResult, run};

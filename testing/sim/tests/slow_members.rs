@@ -2,8 +2,8 @@
 
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_history::{Op, Outcome, Request};
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{Fault, Scenario, Weather};
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! The checks catch what no scenario reaches.
 
 use netsy_api::ids::Revision;
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_sim::staged::{accepts_watch_floor, merge_across_a_stale_seal};
 
 #[test]

@@ -2,7 +2,7 @@
 //! (R21, R32).
 
 use crate::disks_first::{clean, scenario, writes_between};
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{Fault, Scenario};
 

@@ -3,11 +3,11 @@
 use crate::format::{ChunkInfo, ChunkMeta};
 use crate::log::LogListing;
 use netsy_api::ids::ChunkSeq;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// R3: a chunk whose sequence number is `taken` gets no other, because its writer is deposed.
 pub(crate) fn seq_after_conflict(taken: ChunkSeq) -> Option<ChunkSeq> {
-    if is_mutant("SkipOnConflict") {
+    if is_mutant(Mutant::SkipOnConflict) {
         return Some(taken.next());
     }
     None
@@ -15,7 +15,7 @@ pub(crate) fn seq_after_conflict(taken: ChunkSeq) -> Option<ChunkSeq> {
 
 /// Section 6: the last chunk of a run is merged only if the log continues from it.
 pub(crate) fn chunk_to_check(run: &[ChunkInfo]) -> Option<&ChunkInfo> {
-    if is_mutant("MergeUnchecked") {
+    if is_mutant(Mutant::MergeUnchecked) {
         return None;
     }
     run.last()
@@ -23,7 +23,7 @@ pub(crate) fn chunk_to_check(run: &[ChunkInfo]) -> Option<&ChunkInfo> {
 
 /// R4: the newest chunk is never deleted, as it marks the log's end.
 pub(crate) fn kept_chunk(listing: &LogListing) -> Option<ChunkSeq> {
-    if is_mutant("GcNewest") {
+    if is_mutant(Mutant::GcNewest) {
         return None;
     }
     listing.chunks.last().map(|chunk| chunk.seq)
@@ -31,5 +31,5 @@ pub(crate) fn kept_chunk(listing: &LogListing) -> Option<ChunkSeq> {
 
 /// R4: a seal is never deleted, as it fences the earlier Primary.
 pub(crate) fn is_kept_seal(chunk: &ChunkMeta) -> bool {
-    chunk.is_seal() && !is_mutant("SealsDeleted")
+    chunk.is_seal() && !is_mutant(Mutant::SealsDeleted)
 }

@@ -7,10 +7,10 @@ use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_bucket::encryption::KeyObject;
 use netsy_localdb::LocalDb;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_objects::Bucket;
 use netsy_runtime::hold;
 use netsy_runtime::last_error::LastError;
-use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
@@ -82,7 +82,7 @@ impl ClusterCache {
 /// R28: only the store in which a node last registered is refilled. Two services can have buckets of the same name, so the
 /// endpoint must match too.
 fn is_same_endpoint(recorded: &str, configured: &str) -> bool {
-    recorded == configured || is_mutant("EndpointIgnored")
+    recorded == configured || is_mutant(Mutant::EndpointIgnored)
 }
 
 /// The file's contents.

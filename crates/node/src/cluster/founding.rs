@@ -10,8 +10,8 @@ use crate::cluster::{Registry, wait_until};
 use netsy_api::ids::{ClusterIdentity, NodeId, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::member::UNSTARTED;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_peer::Remote;
-use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -71,7 +71,7 @@ fn is_present(node: &Registration, registry: &Registry, connected: &[Arc<Remote>
 
 /// R13: a cluster that lists its members forms only with a majority of them. If it lists none, nobody is missing.
 fn has_majority(present: usize, missing: usize) -> bool {
-    missing == 0 || present > missing || is_mutant("FormWithoutMajority")
+    missing == 0 || present > missing || is_mutant(Mutant::FormWithoutMajority)
 }
 
 /// Whether this node and its connected peers are a majority of the `named` nodes in `NETSY_PEERS`.

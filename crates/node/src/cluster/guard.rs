@@ -11,9 +11,9 @@ use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterIdentity, Nonce, Term};
 use netsy_bucket::control::claim::Claim;
 use netsy_bucket::control::manifest::ClusterManifest;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_objects::gated::Gate;
 use netsy_objects::{Bucket, layout};
-use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -125,12 +125,12 @@ impl KnownBucket {
 
 /// R19: a corrupt manifest counts as missing.
 fn replaces_corrupt_manifest() -> bool {
-    !is_mutant("CorruptManifestStops")
+    !is_mutant(Mutant::CorruptManifestStops)
 }
 
 /// R19: a node whose cluster rests on its disks compares the bucket with what it knows.
 fn compares(authority: Authority) -> bool {
-    authority == Authority::Disks && !is_mutant("OldBucketTrusted")
+    authority == Authority::Disks && !is_mutant(Mutant::OldBucketTrusted)
 }
 
 impl Mismatch {

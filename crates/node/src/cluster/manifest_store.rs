@@ -17,10 +17,10 @@ use netsy_bucket::control::manifest::{
 use netsy_bucket::control::process::bucket_location;
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::encryption::{KeySettings, Keyring};
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_objects::bucket::Tagged;
 use netsy_objects::resolve::{Resolved, create_resolved, swap_resolved};
 use netsy_objects::{Bucket, BucketError, Object, Version, layout};
-use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -633,12 +633,12 @@ impl ManifestStore {
 
 /// R24: a registration that cannot be decoded counts as missing.
 fn skips_damaged_registration() -> bool {
-    !is_mutant("DamagedRegistrationStops")
+    !is_mutant(Mutant::DamagedRegistrationStops)
 }
 
 /// R27: a departed node's registration is read again once a listing shows another tag, or none.
 fn is_unchanged(known_tag: &str, listed_tag: Option<&str>) -> bool {
-    listed_tag == Some(known_tag) || is_mutant("DepartedNodeNeverReturns")
+    listed_tag == Some(known_tag) || is_mutant(Mutant::DepartedNodeNeverReturns)
 }
 
 #[cfg(test)]

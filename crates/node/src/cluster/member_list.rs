@@ -10,8 +10,8 @@ use netsy_api::ids::NodeId;
 use netsy_api::log::{Mutation, Record};
 use netsy_bucket::control::manifest::{Registration, VoterId};
 use netsy_bucket::control::member::Membership;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_mvcc::system_records::MemberRecords;
-use netsy_runtime::simulation::is_mutant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ impl MemberList {
     /// R26: the list overrides the registrations. Adds the members that `announced` lacks, and replaces whatever
     /// contradicts their records.
     pub(crate) fn correct(&self, announced: &mut Vec<Registration>) {
-        if is_mutant("RegistrationOverridesList") {
+        if is_mutant(Mutant::RegistrationOverridesList) {
             return;
         }
 

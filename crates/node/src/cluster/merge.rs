@@ -7,7 +7,7 @@ use super::peers::PeerLinks;
 use super::registrations::{keep, keeps_name};
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ pub(crate) fn check_listing(
 /// R26: whether this node may still get the log from its `primary`, or from a peer that becomes that.
 fn may_get_log(peers: &PeerLinks, primary: Option<&NodeId>) -> bool {
     match primary {
-        Some(primary) if !is_mutant("ReplicasKeepRemovedMember") => peers.connected_for(primary).is_some(),
+        Some(primary) if !is_mutant(Mutant::ReplicasKeepRemovedMember) => peers.connected_for(primary).is_some(),
         _ => peers.any_connected(),
     }
 }

@@ -10,7 +10,7 @@ use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether `stored` is an earlier registration of its node than `known`. An incarnation identifies a database, and `boot`
@@ -32,13 +32,13 @@ pub(crate) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
 /// the replaced starts as outdated. False if `known` has no counter for that database.
 fn has_returned(stored: &Registration, known: &Registration) -> bool {
     known.boot_of(stored.incarnation).is_some_and(|boot_when_replaced| stored.boot > boot_when_replaced)
-        && !is_mutant("ReturnedDatabaseStaysReplaced")
+        && !is_mutant(Mutant::ReturnedDatabaseStaysReplaced)
 }
 
 /// Whether `database` holds the vote of `node`, or is the database whose log a recovery has `kept`. Elections need such a
 /// database, so R24 lets no other registration take the node's name from it.
 pub(crate) fn keeps_name(manifest: &ClusterManifest, node: &NodeId, database: Incarnation) -> bool {
-    if is_mutant("RegistrationUnseatsVoter") {
+    if is_mutant(Mutant::RegistrationUnseatsVoter) {
         return false;
     }
 
@@ -180,7 +180,7 @@ pub(crate) async fn mark_lost(store: &ManifestStore, member: &Member) -> Result<
 
 /// R27: a registration that the bucket has lost is written again.
 fn restores_registrations() -> bool {
-    !is_mutant("LostRegistrationStays")
+    !is_mutant(Mutant::LostRegistrationStays)
 }
 
 /// Restores each known registration for which `select` returns a claim.

@@ -6,9 +6,9 @@
 use crate::cluster::convert::from_stored;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_bucket::control::reach::LogReach;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
-use netsy_runtime::simulation::is_mutant;
 
 /// Whether `next`, which replaces `stored`, resumes a stopped cluster that may have issued revisions which its bucket lacks.
 /// `has_old_disk` is whether a node with entries takes part in the election.
@@ -29,5 +29,5 @@ pub(crate) fn needs_bump(stored: &ClusterManifest, next: &Manifest, has_old_disk
 
 /// R32: only one of the cluster's disks shows that the bucket has the end of its history.
 fn lacks_evidence(has_old_disk: bool) -> bool {
-    !has_old_disk && !is_mutant("ResumptionReusesRevisions")
+    !has_old_disk && !is_mutant(Mutant::ResumptionReusesRevisions)
 }

@@ -2,14 +2,14 @@
 
 use crate::apply::store::{Generation, SharedStore};
 use netsy_api::ids::{LogIndex, Revision};
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// Rows are released no further than `revision` and `logged`, as their deletion awaits only the upload of `logged`.
 pub(super) fn release_bounds(revision: Revision, logged: LogIndex) -> (Revision, LogIndex) {
-    if is_mutant("RowsOfNewestGo") {
+    if is_mutant(Mutant::RowsOfNewestGo) {
         return (Revision(i64::MAX), logged);
     }
-    if is_mutant("DeadRowsGoBeforeLogged") {
+    if is_mutant(Mutant::DeadRowsGoBeforeLogged) {
         return (revision, LogIndex(u64::MAX));
     }
     (revision, logged)
@@ -18,7 +18,7 @@ pub(super) fn release_bounds(revision: Revision, logged: LogIndex) -> (Revision,
 /// Releasing rows deletes none, so it waits for no upload.
 pub(super) fn upload_before_release(logged: LogIndex) -> Option<LogIndex> {
     // These need later entries to arrive meanwhile.
-    if is_mutant("RowsOfNewestGo") || is_mutant("DeadRowsGoBeforeLogged") {
+    if is_mutant(Mutant::RowsOfNewestGo) || is_mutant(Mutant::DeadRowsGoBeforeLogged) {
         return Some(logged);
     }
     None
@@ -26,7 +26,7 @@ pub(super) fn upload_before_release(logged: LogIndex) -> Option<LogIndex> {
 
 /// Rows are released only from a state that matches the database, so an `installed` snapshot must be applied first.
 pub(super) fn apply_before_release(installed: LogIndex) -> Option<LogIndex> {
-    if is_mutant("CompactionDeletesFromSnapshot") {
+    if is_mutant(Mutant::CompactionDeletesFromSnapshot) {
         return None;
     }
     Some(installed)
@@ -34,7 +34,7 @@ pub(super) fn apply_before_release(installed: LogIndex) -> Option<LogIndex> {
 
 /// Rows are deleted only after they are uploaded to the object log, so that a restore needs none from this node.
 pub(super) fn upload_before_deletion(logged: LogIndex) -> Option<LogIndex> {
-    if is_mutant("RowsGoBeforeLogged") {
+    if is_mutant(Mutant::RowsGoBeforeLogged) {
         return None;
     }
     Some(logged)
@@ -42,7 +42,7 @@ pub(super) fn upload_before_deletion(logged: LogIndex) -> Option<LogIndex> {
 
 /// A snapshot may hold older rows of the keys that `state` released. Deleting the newer rows would resurrect those.
 pub(super) fn may_delete(store: &SharedStore, state: Generation) -> bool {
-    if is_mutant("CompactionDeletesFromSnapshot") {
+    if is_mutant(Mutant::CompactionDeletesFromSnapshot) {
         return store.read().generation() == state;
     }
     !store.is_replaced(state)

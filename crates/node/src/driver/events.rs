@@ -18,11 +18,12 @@ use netsy_api::ids::{LogIndex, NodeId, Term};
 use netsy_api::log::Entry;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::format::LogPoint;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_peer::ForwardReply;
 use netsy_protocol::engine::{Creating, NotPrimary};
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, LogSource, StreamId};
 use netsy_protocol::message::{Hello, PrimaryHeartbeat, ToPrimary, ToReplica};
-use netsy_runtime::simulation::{is_mutant, observe};
+use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 
 impl LogEvents for Driver {
@@ -223,7 +224,7 @@ impl ControlEvents for Driver {
 impl Driver {
     /// R3: the result of an upload applies only to the chunk that it was sent for.
     fn upload_result(&self, term: Term, end: &LogPoint) -> Event {
-        if is_mutant("UploadAnswerOfAnyTerm")
+        if is_mutant(Mutant::UploadAnswerOfAnyTerm)
             && let Some(later) = self.role.acting().filter(|acting| acting.term != term)
         {
             let local = &self.context.local;

@@ -6,8 +6,8 @@ use crate::error::{NodeError, Unavailable};
 use crate::telemetry::trace;
 use crate::write::primary::Primary;
 use netsy_api::ids::{LogIndex, Session, Term};
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_protocol::read::{ReadStart, ReadTicket};
-use netsy_runtime::simulation::is_mutant;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -172,12 +172,12 @@ impl Driver {
 
 /// R9: a replica may apply a committed entry before the Primary does, so even a read under a lease waits for that.
 fn leased_read_waits_for_apply() -> bool {
-    !is_mutant("LeasedReadBeforeApply")
+    !is_mutant(Mutant::LeasedReadBeforeApply)
 }
 
 /// R9: a read is served only once its read index is applied.
 fn confirmed_read_waits_for_apply() -> bool {
-    !is_mutant("ReadsBeforeShown")
+    !is_mutant(Mutant::ReadsBeforeShown)
 }
 
 /// How long to wait for a read index.

@@ -7,8 +7,8 @@ use crate::driver::Driver;
 use crate::host::clock::boot_millis;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal};
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_mvcc::auth::Caller;
-use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,5 +47,5 @@ impl Driver {
 
 /// R32: a Primary serves only once its revision bump is committed.
 fn serving_waits_for_bump() -> bool {
-    !is_mutant("ServesBeforeBump")
+    !is_mutant(Mutant::ServesBeforeBump)
 }

@@ -10,7 +10,7 @@ use futures::{FutureExt, Stream, TryStreamExt};
 use netsy_api::ids::Position;
 use netsy_api::log::Row;
 use netsy_localdb::{DigestPoint, StateDigest};
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::sync::Arc;
 
 pub(crate) struct SnapshotCheck {
@@ -74,7 +74,7 @@ impl SnapshotCheck {
 
 /// The rows of a database that was replaced during their scan cannot be checked, so they are not published.
 fn refuse_replaced() -> Result<(), TaskError> {
-    if is_mutant("SnapshotAcrossInstall") {
+    if is_mutant(Mutant::SnapshotAcrossInstall) {
         return Ok(());
     }
     Err(TaskError::ReplacedByRestore)

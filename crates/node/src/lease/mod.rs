@@ -8,6 +8,8 @@
 //!
 //! A missing lease is reported only once the head is committed, because its revocation may yet be rolled back (R8).
 
+use netsy_mutants::{Mutant, is_mutant};
+
 mod expiry;
 #[cfg(test)]
 mod tests;
@@ -25,7 +27,7 @@ use crate::write::proposal::{Change, Proposal, Written};
 use netsy_api::ids::{LeaseId, LogIndex, Session, Term};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{KeyList, Outcome, Renewal, WriteRequest};
-use netsy_runtime::simulation::{self, Point, is_mutant};
+use netsy_runtime::simulation::{self, Point};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -36,12 +38,12 @@ const LATE_RESPONSE_MS: u64 = 100;
 
 /// R9: without an entry in this term, a former Primary that has since expired the lease could be elected again.
 fn renewal_needs_entry(term_has_entry: bool) -> bool {
-    !term_has_entry && !is_mutant("RenewalLeavesNoEntry")
+    !term_has_entry && !is_mutant(Mutant::RenewalLeavesNoEntry)
 }
 
 /// Clients count a TTL from the response, so a lease is checked and renewed again if the response is late.
 fn is_late(waited_ms: u64) -> bool {
-    waited_ms >= LATE_RESPONSE_MS && !is_mutant("LateRenewalUnchecked")
+    waited_ms >= LATE_RESPONSE_MS && !is_mutant(Mutant::LateRenewalUnchecked)
 }
 
 /// A lease, as LeaseTimeToLive reports it.

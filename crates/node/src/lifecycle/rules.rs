@@ -4,22 +4,22 @@ use crate::cluster::description::{Description, DiskState};
 use crate::lifecycle::settings::NodeSettings;
 use netsy_api::ids::{Incarnation, Session, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration, VoterId};
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// R11: a `database` whose boot counter is lower than the `registered` one is a restored backup.
 pub(super) fn is_backup(database: Incarnation, boot_counter: u64, registered: &Registration) -> bool {
-    registered.outdates(database, compared_boot(boot_counter)) && !is_mutant("ForgetBootCounter")
+    registered.outdates(database, compared_boot(boot_counter)) && !is_mutant(Mutant::ForgetBootCounter)
 }
 
 /// R11: a peer runs on a restored backup of `database` if its boot counter is lower than that in a `known`
 /// registration.
 pub(super) fn is_older_disk(database: Incarnation, boot_counter: u64, known: &Registration) -> bool {
-    known.outdates(database, boot_counter) && !is_mutant("OlderDiskAdmitted")
+    known.outdates(database, boot_counter) && !is_mutant(Mutant::OlderDiskAdmitted)
 }
 
 /// R11: the boot counter is compared before it is raised, or a backup would catch up through failed starts.
 fn compared_boot(boot_counter: u64) -> u64 {
-    boot_counter + u64::from(is_mutant("RaiseBootFirst"))
+    boot_counter + u64::from(is_mutant(Mutant::RaiseBootFirst))
 }
 
 /// Whether this very process wrote `stored`, which is then no sign of a later start of the database (R11).
@@ -33,45 +33,45 @@ pub(super) fn is_own_registration(
 ) -> bool {
     counted_boot == Some(stored.boot)
         && stored.names_process(database, session)
-        && !is_mutant("OwnRegistrationLooksNewer")
+        && !is_mutant(Mutant::OwnRegistrationLooksNewer)
 }
 
 /// R13: only a database that has seen no log may run on the bucket of any cluster.
 pub(super) fn fits_any_cluster(is_unused: bool) -> bool {
-    is_unused || is_mutant("IgnoreClusterIdentity")
+    is_unused || is_mutant(Mutant::IgnoreClusterIdentity)
 }
 
 /// R23: a process does not replace the registration of one that is still running.
 pub(super) fn must_check_for_live_member() -> bool {
-    !is_mutant("TakeOverLiveMember")
+    !is_mutant(Mutant::TakeOverLiveMember)
 }
 
 /// R23: where the voters elect, a process that has not run here before must hear from the cluster, or challenge it.
 pub(super) fn must_hear_cluster(voters_elect: bool, has_run_here: bool) -> bool {
-    voters_elect && !has_run_here && !is_mutant("NewPlaceUnchecked")
+    voters_elect && !has_run_here && !is_mutant(Mutant::NewPlaceUnchecked)
 }
 
 /// R23: only a registered node's response shows that a process reaches the cluster that owns the prefix. An
 /// unregistered node may be a copy too.
 pub(super) fn vouches(node: &Description) -> bool {
-    !node.unregistered || is_mutant("CopiesVouch")
+    !node.unregistered || is_mutant(Mutant::CopiesVouch)
 }
 
 /// R23: an Elector that has `renewed` its lock keeps a starting process out of the prefix. The exception is a starting
 /// voter, if the Elector has known no Primary for seconds: the voters may have elected a Primary without that Elector.
 pub(super) fn holds_prefix(renewed: &ElectorLock, against_voter: bool) -> bool {
-    !(against_voter && renewed.is_leaderless()) || is_mutant("LeaderlessElectorOwns")
+    !(against_voter && renewed.is_leaderless()) || is_mutant(Mutant::LeaderlessElectorOwns)
 }
 
 /// R20: a process asks the members before it writes to the bucket.
 pub(super) fn must_ask_members() -> bool {
-    !is_mutant("StartsUnasked")
+    !is_mutant(Mutant::StartsUnasked)
 }
 
 /// R21: a `stopped` cluster may resume from its disks only if no empty disks can have resumed it from the bucket. Either its
 /// manifest makes every election need the last Primary's database, or an operator vouches by stating `keep_vote_on_stop`.
 pub(super) fn may_resume_from_disks(settings: &NodeSettings, stopped: &ClusterManifest) -> bool {
-    if is_mutant("ResumesAfterEmptyDisks") {
+    if is_mutant(Mutant::ResumesAfterEmptyDisks) {
         return settings.keeps_vote();
     }
     let last_primary = stopped.primary.incarnation;
@@ -82,7 +82,7 @@ pub(super) fn may_resume_from_disks(settings: &NodeSettings, stopped: &ClusterMa
 
 /// R21: a cluster resumes from its disks only if no `member` has served after the term in which the cluster `stopped`.
 pub(super) fn is_still_stopped(member: &DiskState, last_primary: &DiskState, stopped: Term) -> bool {
-    if is_mutant("ResumesAfterLaterTerm") {
+    if is_mutant(Mutant::ResumesAfterLaterTerm) {
         return true;
     }
 
@@ -95,7 +95,7 @@ pub(super) fn is_still_stopped(member: &DiskState, last_primary: &DiskState, sto
 
 /// R30: an entry that was committed in `term` must not be lost, unless an operator has `recovered` the cluster since.
 pub(super) fn must_keep(term: Term, recovered: Option<Term>) -> bool {
-    recovered.is_none_or(|recovered| recovered <= term) && !is_mutant("OnlyCopyQuarantined")
+    recovered.is_none_or(|recovered| recovered <= term) && !is_mutant(Mutant::OnlyCopyQuarantined)
 }
 
 /// Whether the registrations show that no node runs, so that a starting process need not look for a live owner (R23).
@@ -109,21 +109,21 @@ pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[Voter
 /// Whether the database that holds the vote of `voter` has a registration.
 fn is_listed(voter: &VoterId, registrations: &[Registration]) -> bool {
     registrations.iter().any(|registration| registration.incarnation == voter.incarnation)
-        || is_mutant("PartialListingLooksStopped")
+        || is_mutant(Mutant::PartialListingLooksStopped)
 }
 
 /// R20: a running member's report of a removal overrides the registration in the bucket.
 pub(crate) fn counts_as_removed(is_reported_as_removed: bool) -> bool {
-    is_reported_as_removed && !is_mutant("StartsAsRemovedMember")
+    is_reported_as_removed && !is_mutant(Mutant::StartsAsRemovedMember)
 }
 
 /// R31: whether a move lies between this node's bucket and that of a peer. The peer registers only in its own bucket, so an
 /// older registration in this one does not refute its process.
 pub(super) fn is_across_move(peer_moves: Option<u64>, own_moves: u64) -> bool {
-    peer_moves.is_some_and(|moves| moves != own_moves) && !is_mutant("OldRegistrationRefuses")
+    peer_moves.is_some_and(|moves| moves != own_moves) && !is_mutant(Mutant::OldRegistrationRefuses)
 }
 
 /// R31: the bucket that a cluster `has_moved_to` is its members' own, even if it lacks their registrations.
 pub(super) fn is_own_destination(has_moved_to: bool) -> bool {
-    has_moved_to && !is_mutant("DestinationIsStrange")
+    has_moved_to && !is_mutant(Mutant::DestinationIsStrange)
 }

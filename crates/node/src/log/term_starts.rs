@@ -6,7 +6,7 @@
 use netsy_api::ids::{LogIndex, Position, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ impl TermStarts {
 
 /// R22: two logs share a term only if it starts with the same entry in both.
 fn is_other_election(own: &TermStart, other: &TermStart) -> bool {
-    own != other && !is_mutant("ReusedTermTrusted")
+    own != other && !is_mutant(Mutant::ReusedTermTrusted)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use super::change::VOTERS_TIMEOUT;
 use super::{MemberError, OperatorError};
 use crate::api::Node;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,5 +83,5 @@ impl Node {
 
 /// A `copies_min` that netsy has raised follows the number of members.
 fn follows_members(is_automatic: bool) -> bool {
-    is_automatic && !is_mutant("CopiesMinStaysRaised")
+    is_automatic && !is_mutant(Mutant::CopiesMinStaysRaised)
 }

@@ -9,7 +9,7 @@ use crate::error::ManifestStoreError;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::reach::LogReach;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::cmp::Reverse;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -62,7 +62,7 @@ fn surplus(registrations: &[Registration], is_in_use: impl Fn(&NodeId) -> bool) 
 
 /// R27: the nodes that left last may still return with their disks. `departed` begins with those.
 fn forgettable<T>(departed: &[T]) -> &[T] {
-    if is_mutant("LatestDepartedForgotten") {
+    if is_mutant(Mutant::LatestDepartedForgotten) {
         return &departed[..departed.len().saturating_sub(DEPARTED_NODES_KEPT)];
     }
     departed.get(DEPARTED_NODES_KEPT..).unwrap_or_default()

@@ -11,10 +11,11 @@ use netsy_api::hash::fnv1a;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::member::{Membership, UNSTARTED};
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_net::{Stream, Url};
 use netsy_objects::probe::probe_conditions;
 use netsy_objects::{Buckets, layout};
-use netsy_runtime::simulation::{self, is_mutant};
+use netsy_runtime::simulation;
 use std::time::Duration;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -361,7 +362,7 @@ fn node_id_of(name: &str) -> Result<NodeId, StartError> {
 
 /// R13: a member advertises its registered peer URLs, unless it has none or its flags replace them.
 fn advertises_flags(found: &Registration, flags_replace: bool) -> bool {
-    flags_replace || found.peer_urls.is_empty() || is_mutant("DefaultPeerUrlWins")
+    flags_replace || found.peer_urls.is_empty() || is_mutant(Mutant::DefaultPeerUrlWins)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::cluster::members::{Member, Members};
 use crate::cluster::wait_until;
 use crate::host::clock::unix_millis;
 use netsy_api::ids::NodeId;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 use std::time::Duration;
 
 /// How much longer a removal waits for a bucket that is slow, but not known to fail.
@@ -103,5 +103,5 @@ impl Node {
 
 /// R26: a removal takes the vote before it commits the tombstone.
 fn must_take_vote() -> bool {
-    !is_mutant("RemovalKeepsVote")
+    !is_mutant(Mutant::RemovalKeepsVote)
 }

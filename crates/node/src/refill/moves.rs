@@ -9,7 +9,7 @@ use crate::host::random::nonce;
 use netsy_api::destination::Destination;
 use netsy_api::ids::Nonce;
 use netsy_bucket::control::manifest::ClusterManifest;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// The claim that a bucket holds, or was filled under.
 pub(super) fn claim_of(fetched: &Fetched<ClusterManifest>) -> Option<Nonce> {
@@ -21,7 +21,7 @@ pub(super) fn claim_of(fetched: &Fetched<ClusterManifest>) -> Option<Nonce> {
 
 /// Where the cluster has moved since this node last read a manifest.
 pub(crate) fn left_for(store: &ManifestStore) -> Option<Destination> {
-    if is_mutant("OldBucketRefilled") {
+    if is_mutant(Mutant::OldBucketRefilled) {
         return None;
     }
 
@@ -32,7 +32,7 @@ pub(crate) fn left_for(store: &ManifestStore) -> Option<Destination> {
 /// R31: a Primary fills a claimed bucket only if that is the destination of a move that is complete in its own term.
 pub(super) fn destination_to_fill(node: &Components, claimed: &Fetched<ClusterManifest>) -> Option<Destination> {
     let claim = claim_of(claimed)?;
-    if is_mutant("AnyClaimFilled") {
+    if is_mutant(Mutant::AnyClaimFilled) {
         return Some(Destination { number: 1, claim, url: String::new() });
     }
     node.driver.announce_completed_move().filter(|destination| destination.claim == claim)

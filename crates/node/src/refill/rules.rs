@@ -1,8 +1,8 @@
 //! The decision of a refill that the simulator breaks.
 
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// R28: a Primary refills the bucket only after the voters have confirmed its term.
 pub(super) fn must_confirm_refill() -> bool {
-    !is_mutant("RefillsUnconfirmed")
+    !is_mutant(Mutant::RefillsUnconfirmed)
 }

@@ -9,11 +9,12 @@ use crate::write::window::{Cursor, EntryBatch, Next};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::peer::{PrimaryFrame, ReplicaFrame};
 use netsy_bucket::format::LogPoint;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_peer::{FrameReceiver, FrameSender, Remote, ReplicaStream};
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Append, ToReplica};
 use netsy_protocol::reconcile::Run;
-use netsy_runtime::simulation::{self, Work, is_mutant};
+use netsy_runtime::simulation::{self, Work};
 use netsy_runtime::spawn_blocking;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -320,5 +321,5 @@ async fn receive_from_replica(
 
 /// R8: once the Primary of `entries_term` is deposed, the commit index no longer refers to the log that it sends.
 fn may_send_commit(commit_term: Term, entries_term: Term) -> bool {
-    commit_term == entries_term || is_mutant("DeposedSendsNewCommit")
+    commit_term == entries_term || is_mutant(Mutant::DeposedSendsNewCommit)
 }

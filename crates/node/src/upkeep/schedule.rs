@@ -12,9 +12,10 @@ use netsy_bucket::format::LogPoint;
 use netsy_bucket::snapshot::CheckedSnapshot;
 use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
 use netsy_bucket::upkeep::merge::{MergePolicy, merge_all};
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_runtime::hold;
 use netsy_runtime::last_error::LastError;
-use netsy_runtime::simulation::{is_mutant, limit};
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -204,7 +205,7 @@ impl Snapshotter {
     fn leaves_first_snapshot_to_primary(&self, newest: &Last) -> bool {
         self.registry.store.awaits_snapshot()
             && newest.covers == LogPoint::START
-            && !is_mutant("AnyNodeWritesFirstSnapshot")
+            && !is_mutant(Mutant::AnyNodeWritesFirstSnapshot)
     }
 
     /// Delegates snapshots to another node, if there is one. The Primary writes them only if no replica can.

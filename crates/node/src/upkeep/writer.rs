@@ -20,9 +20,10 @@ use netsy_bucket::snapshot::{
     NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot,
 };
 use netsy_localdb as localdb;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_objects::layout::KeyId;
 use netsy_runtime::low_priority::{throttled, yield_point};
-use netsy_runtime::simulation::{is_mutant, limit};
+use netsy_runtime::simulation::limit;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -241,7 +242,7 @@ impl Snapshotter {
 
 /// Section 6: a snapshot ends at a chunk that is known to be `uploaded`, however far the state is ahead.
 fn snapshot_end(uploaded: LogPoint, store: &SharedStore) -> LogPoint {
-    if is_mutant("SnapshotPastObjectLog") {
+    if is_mutant(Mutant::SnapshotPastObjectLog) {
         let store = store.read();
         let last_index = store.last_index();
         let last_term = store.last_term();

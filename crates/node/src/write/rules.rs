@@ -7,11 +7,11 @@ use super::publisher::{PendingResponse, Publisher};
 use super::worker::NotStored;
 use crate::error::NodeError;
 use netsy_api::ids::LogIndex;
-use netsy_runtime::simulation::is_mutant;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// R5: the log thread stops after a failed commit, as a later operation's durability would cover the lost entries.
 pub(super) fn after_failed_commit(failure: NotStored) -> Result<(), NotStored> {
-    if is_mutant("DurableAfterFailedCommit") {
+    if is_mutant(Mutant::DurableAfterFailedCommit) {
         return Ok(());
     }
     Err(failure)
@@ -20,12 +20,12 @@ pub(super) fn after_failed_commit(failure: NotStored) -> Result<(), NotStored> {
 /// R8: a node may have `applied` more than it stores. Its database marks only entries up to its own `end` as applied,
 /// because after a crash other entries may follow that end before they are committed.
 pub(super) fn stored_applied_index(applied: LogIndex, end: LogIndex) -> LogIndex {
-    if is_mutant("AppliedIndexUncapped") { applied } else { applied.min(end) }
+    if is_mutant(Mutant::AppliedIndexUncapped) { applied } else { applied.min(end) }
 }
 
 /// R8: a Primary applies what is `committed` before it rolls back.
 pub(super) fn apply_before_rollback(committed: LogIndex) -> Option<LogIndex> {
-    if is_mutant("RollbackBeforeApply") {
+    if is_mutant(Mutant::RollbackBeforeApply) {
         return None;
     }
     Some(committed)
@@ -36,7 +36,7 @@ pub(super) fn apply_before_rollback(committed: LogIndex) -> Option<LogIndex> {
 pub(super) fn may_respond(pending: &PendingResponse, committed: LogIndex, is_next: bool) -> bool {
     // The simulator's deliberate bug: a result without an entry does not wait for the entries that it has read.
     let created_entry = pending.result.as_ref().is_ok_and(|response| response.written.created_entry);
-    if is_mutant("ProofAlone") && !created_entry {
+    if is_mutant(Mutant::ProofAlone) && !created_entry {
         return true;
     }
 
@@ -48,7 +48,7 @@ pub(super) fn may_respond(pending: &PendingResponse, committed: LogIndex, is_nex
 /// that may be stale.
 pub(crate) fn confirmation_rule(publisher: &Publisher) -> fn(&Result<Written, NodeError>) -> bool {
     // The simulator's deliberate bugs: never confirm, or rely on the commit of an earlier write that still waits.
-    if is_mutant("UnprovenAnswers") || (is_mutant("CommitBeforeProves") && publisher.waiting() > 0) {
+    if is_mutant(Mutant::UnprovenAnswers) || (is_mutant(Mutant::CommitBeforeProves) && publisher.waiting() > 0) {
         return |_| false;
     }
 

@@ -171,7 +171,7 @@ impl AuthorityHandler<'_> {
         self.primary.delegating.elections == Elections::Voters
             && self.primary.phase == Phase::Ready
             && self.primary.manifest.kept.is_none()
-            && rules::voters_are_settled(self.primary.change.is_some(), self.config.mutant)
+            && rules::voters_are_settled(self.primary.change.is_some())
             && !self.primary.late
             && !self.primary.delegating.cannot_promise
             && self.lifecycle.transfer.is_none()
@@ -180,13 +180,13 @@ impl AuthorityHandler<'_> {
 
     fn has_own_entry(&self) -> bool {
         let was_recovered = self.primary.manifest.recovered.is_some();
-        rules::has_own_entry(self.log.end(), self.primary.term, was_recovered, self.config.mutant)
+        rules::has_own_entry(self.log.end(), self.primary.term, was_recovered)
     }
 
     fn finish_preparing(&mut self) {
         let Authority::Preparing { through } = self.primary.delegating.authority else { return };
         let on_quorum = self.primary.tracker.as_ref().and_then(|tracker| tracker.quorum_index());
-        if rules::is_prepared(on_quorum, through, self.config.mutant) {
+        if rules::is_prepared(on_quorum, through) {
             self.delegate();
         }
     }
@@ -205,7 +205,7 @@ impl AuthorityHandler<'_> {
         delegating.wants_revocation = false;
         delegating.stored.clear();
         let destination = delegating.destination.clone();
-        self.delegations.issue(self.primary.term, delegation, destination, self.log, self.config, self.outbox);
+        self.delegations.issue(self.primary.term, delegation, destination, self.log, self.outbox);
         self.send_record();
     }
 
@@ -250,15 +250,15 @@ impl AuthorityHandler<'_> {
         let timeout = self.config.settings.quorum_timeout;
         let is_missing = self.primary.delegating.no_quorum_since.is_some_and(|since| self.now >= since + timeout);
         let is_late = self.primary.is_overdue(self.now, timeout) || self.primary.delegating.cannot_promise;
-        Some(revocations_needed(rule, None)) < rule.commit && (is_missing || is_late)
+        Some(revocations_needed(rule)) < rule.commit && (is_missing || is_late)
     }
 
     /// Revokes if that is likely to complete and to be of use. The caller repeats the request while it needs one.
     fn request_revocation(&mut self) {
         self.primary.delegating.wants_revocation = false;
-        let needed = revocations_needed(self.primary.manifest.rule(), None);
+        let needed = revocations_needed(self.primary.manifest.rule());
         if self.primary.delegating.authority != Authority::Delegated
-            || !rules::may_revoke_in(self.is_at_destination(), self.config.mutant)
+            || !rules::may_revoke_in(self.is_at_destination())
             || self.primary.seal != Seal::Valid
             || self.primary.uploads_failing_since.is_some()
             || self.bucket.is_failing()
@@ -278,7 +278,7 @@ impl AuthorityHandler<'_> {
     /// Starts a test unless there is a recent result. A store can serve reads while it refuses every write.
     fn has_passed_bucket_test(&mut self) -> bool {
         match self.primary.delegating.bucket_test {
-            _ if !rules::needs_bucket_test(self.config.mutant) => true,
+            _ if !rules::needs_bucket_test() => true,
             BucketTest::Ended { passed, at } if self.now <= at + TEST_AGE_MAX => passed,
             BucketTest::Running => false,
             BucketTest::None | BucketTest::Ended { .. } => {
@@ -297,7 +297,7 @@ impl AuthorityHandler<'_> {
 
     /// R31: notes when a move becomes complete.
     fn finish_move(&mut self) {
-        let needed = rules::move_copies_needed(self.primary.manifest.rule(), self.config.mutant);
+        let needed = rules::move_copies_needed(self.primary.manifest.rule());
         self.primary.delegating.is_move_complete |= self.stored_copies() >= needed;
     }
 
@@ -305,8 +305,8 @@ impl AuthorityHandler<'_> {
     fn finish_revocation(&mut self) -> bool {
         let stored = self.stored_copies();
         let Primary { delegating, manifest, .. } = &mut *self.primary;
-        let is_complete = matches!(delegating.authority, Authority::Revoking { .. })
-            && stored >= revocations_needed(manifest.rule(), self.config.mutant);
+        let is_complete =
+            matches!(delegating.authority, Authority::Revoking { .. }) && stored >= revocations_needed(manifest.rule());
         if is_complete {
             delegating.authority = Authority::Revoked;
         }
@@ -332,7 +332,7 @@ impl Engine {
     /// `None` unless this process is a Primary that has promised no later term.
     fn authority_handler(&mut self) -> Option<AuthorityHandler<'_>> {
         let Self { primary, delegations, log, manifest, outbox, lifecycle, bucket, config, now, .. } = self;
-        let primary = primary.as_mut().filter(|primary| !primary.promised_later_term(log, config))?;
+        let primary = primary.as_mut().filter(|primary| !primary.promised_later_term(log))?;
         Some(AuthorityHandler { primary, delegations, log, manifest, outbox, lifecycle, bucket, config, now: *now })
     }
 
@@ -387,7 +387,7 @@ impl Engine {
         {
             return;
         }
-        if !rules::revokes_after_seal(handler.config.mutant) {
+        if !rules::revokes_after_seal() {
             handler.primary.delegating.authority = Authority::Revoked;
             return;
         }

@@ -4,14 +4,14 @@ use super::Elections;
 use super::authority::Authority;
 use crate::engine::Engine;
 use crate::manifest::Manifest;
-use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
 use crate::replication::primary::Primary;
 use netsy_api::ids::{LogIndex, NodeId, Term};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// R15: only a Primary that has revoked may upload entries that are not committed.
-fn may_upload_uncommitted(primary: &Primary, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, UploadsUncommitted) && primary.serves() {
+fn may_upload_uncommitted(primary: &Primary) -> bool {
+    if is_mutant(Mutant::UploadsUncommitted) && primary.serves() {
         return true;
     }
     primary.delegating.authority == Authority::Revoked
@@ -28,7 +28,7 @@ impl Engine {
     /// The last index that a chunk started now may hold (R15). Query it before selecting the chunk's entries.
     pub fn upload_limit(&self) -> LogIndex {
         match &self.primary {
-            Some(primary) if !may_upload_uncommitted(primary, self.config.mutant) => primary.committed(),
+            Some(primary) if !may_upload_uncommitted(primary) => primary.committed(),
             _ => self.log.end().last_index,
         }
     }

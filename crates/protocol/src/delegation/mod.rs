@@ -254,8 +254,8 @@ impl Delegations {
     }
 
     /// Stores `record` if it is the newest.
-    fn merge(&mut self, record: DelegationRecord, log: &mut LocalLog, config: &Config, outbox: &mut Outbox) {
-        if !rules::supersedes(&record, &self.record, config.mutant) {
+    fn merge(&mut self, record: DelegationRecord, log: &mut LocalLog, outbox: &mut Outbox) {
+        if !rules::supersedes(&record, &self.record) {
             return;
         }
         // The node that reported a later epoch may be gone. Otherwise it reports that again.
@@ -273,11 +273,10 @@ impl Delegations {
         delegation: Option<Delegation>,
         destination: Option<Destination>,
         log: &mut LocalLog,
-        config: &Config,
         outbox: &mut Outbox,
     ) {
         let number = if self.record.term == term { self.record.number + 1 } else { 1 };
-        self.merge(DelegationRecord { term, number, delegation, destination }, log, config, outbox);
+        self.merge(DelegationRecord { term, number, delegation, destination }, log, outbox);
     }
 
     /// Responds to the Primary once the record is durable.
@@ -297,7 +296,7 @@ impl Delegations {
         let Some(primary) = self.requester.take() else { return };
 
         let DelegationRecord { term, number, .. } = self.record;
-        if rules::may_acknowledge(term, log.promised(), config.mutant) {
+        if rules::may_acknowledge(term, log.promised()) {
             let incarnation = config.me.incarnation;
             let uses_bucket = bucket.could_upload(now) && self.is_at_destination(manifest);
             let reaches_bucket = uses_bucket || self.can_fill_destination(manifest);
@@ -308,7 +307,7 @@ impl Delegations {
 
 impl Engine {
     fn merge_record(&mut self, record: DelegationRecord) {
-        self.delegations.merge(record, &mut self.log, &self.config, &mut self.outbox);
+        self.delegations.merge(record, &mut self.log, &mut self.outbox);
     }
 
     /// Responds to the Primary if the record that it sent has become durable.

@@ -49,7 +49,7 @@ impl Engine {
         if self.destination().is_some_and(|current| current.claim == destination.claim) {
             return;
         }
-        if !rules::is_claim_current(destination.number, self.delegations.record.moves(), self.config.mutant) {
+        if !rules::is_claim_current(destination.number, self.delegations.record.moves()) {
             let why = "the cluster has moved since that bucket was claimed: run `netsy cluster move` again";
             return self.outbox.report(Report::Declined(Rejection::Move(why)));
         }
@@ -74,7 +74,7 @@ impl Engine {
 
     /// Handles a promise request from an Elector whose bucket the cluster began to use after this many `moves`.
     pub(crate) fn on_elector_request(&mut self, from: NodeId, election: u64, term: Term, moves: u64) {
-        if rules::is_bucket_left(moves, self.delegations.record.moves(), self.config.mutant) {
+        if rules::is_bucket_left(moves, self.delegations.record.moves()) {
             // The Elector learns of the move, or responds with the record that has undone it.
             return self.outbox.send(&from, DelegationMessage::Store(self.delegations.record.clone()));
         }

@@ -194,7 +194,7 @@ impl PollHandler<'_> {
         });
 
         let lost = round.responses.values().filter(|(is_lost, _)| *is_lost).count();
-        if lost < votes_needed(delegation.rule(), self.config.mutant) {
+        if lost < votes_needed(delegation.rule()) {
             let may_respond =
                 |voter: &Voter| !round.responses.contains_key(voter) && !self.peers.is_down(&voter.node_id);
             let is_settled = !others().any(may_respond) || now >= round.since + RESPONSE_WAIT;

@@ -70,8 +70,8 @@ impl Engine {
             stream(other).is_none() && !is_away && self.now < primary.since + timeout
         };
         let others = || primary.manifest.voters.iter().filter(|other| *other != voter);
-        let needed = votes_needed(primary.manifest.rule(), None);
-        if others_suffice(others().filter(|other| follows(other)).count(), needed, self.config.mutant) {
+        let needed = votes_needed(primary.manifest.rule());
+        if others_suffice(others().filter(|other| follows(other)).count(), needed) {
             Decision::Grant
         } else if others().filter(|other| follows(other) || may_connect(other)).count() >= needed {
             Decision::Wait

@@ -50,9 +50,7 @@ impl Engine {
 
     /// Whether this node's newest record still allows what `record` allows.
     fn upholds(&self, record: &DelegationRecord) -> bool {
-        let mutant = self.config.mutant;
-        upholds(self.usable_delegation(), record, mutant)
-            && has_same_destination(&self.delegations.record, record, mutant)
+        upholds(self.usable_delegation(), record) && has_same_destination(&self.delegations.record, record)
     }
 
     /// R17: promises only while this node's newest record is a delegation to the same voters.
@@ -67,10 +65,7 @@ impl Engine {
         let promised = self.log.promised();
         let requester = Some((from.clone(), election));
         let newest = self.delegations.record.term;
-        let mutant = self.config.mutant;
-        if !may_promise(term, promised, self.delegations.granted == requester, mutant)
-            || !follows_record(term, newest, mutant)
-        {
+        if !may_promise(term, promised, self.delegations.granted == requester) || !follows_record(term, newest) {
             let promised = promised.max(newest);
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
@@ -122,7 +117,7 @@ impl Engine {
         primary.begin_with_no_op(inherited, self.log.applied(), &self.config);
         primary.announce_to_peers(&self.nodes, &self.config, &mut self.outbox);
         self.primary = Some(Box::new(primary));
-        if lacks_uploaded_entries(inherited, self.delegations.log_end, self.config.mutant) {
+        if lacks_uploaded_entries(inherited, self.delegations.log_end) {
             return self.abandon_delegation();
         }
         self.announce_term();
@@ -186,7 +181,7 @@ impl Engine {
     /// A promise of a later epoch is left to the Elector. It would void the Primary's delegation, even during an outage.
     pub(crate) fn report_later_promise(&mut self, announcer: &NodeId, term: Term) {
         let promised = self.log.promised();
-        let can_pass = voters_can_pass(promised, term, self.manifest.elections(), self.config.mutant);
+        let can_pass = voters_can_pass(promised, term, self.manifest.elections());
         if term < promised && (can_pass || self.delegation().is_some()) {
             self.outbox.send(announcer, Message::HigherTerm { term: promised, exists: false });
         }

@@ -3,16 +3,15 @@
 
 use crate::manifest::Manifest;
 use crate::membership::registry::Registry;
-use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
 use netsy_api::ids::NodeId;
+use netsy_mutants::{Mutant, is_mutant};
 
 /// The nodes that may lead the term after that of `manifest`.
 #[derive(Clone, Copy)]
 pub(crate) struct Candidates<'a> {
     pub(crate) manifest: &'a Manifest,
     pub(crate) nodes: &'a Registry,
-    pub(crate) mutant: Option<Mutant>,
 }
 
 impl Candidates<'_> {
@@ -25,7 +24,7 @@ impl Candidates<'_> {
     /// Whether only an operator can give `node` a vote. This node's member list may lack a promotion that the manifest
     /// shows: by naming the node as a voter, or as the Primary that emptied the voters.
     pub(super) fn awaits_promotion(self, node: &NodeId) -> bool {
-        if is_mutant!(self.mutant, LearnerElected) {
+        if is_mutant(Mutant::LearnerElected) {
             return false;
         }
         let Manifest { voters, primary, .. } = self.manifest;
@@ -36,7 +35,7 @@ impl Candidates<'_> {
 
     /// Whether `database` may replace a Primary that cannot upload.
     pub(super) fn may_relieve(self, database: &Voter) -> bool {
-        if is_mutant!(self.mutant, OnlyVotersRelieve) {
+        if is_mutant(Mutant::OnlyVotersRelieve) {
             return self.manifest.is_voter(database);
         }
         self.contains(database)
@@ -45,7 +44,7 @@ impl Candidates<'_> {
     /// Whether `primary` leads as a learner, which then takes no vote and transfers leadership. A Primary has applied
     /// the whole member list, so its view is exact.
     pub(crate) fn leads_as_learner(self, primary: &Voter) -> bool {
-        if is_mutant!(self.mutant, LearnerKeepsLeadership) {
+        if is_mutant(Mutant::LearnerKeepsLeadership) {
             return false;
         }
         self.nodes.is_held_learner(&primary.node_id) && !self.manifest.is_voter(primary)

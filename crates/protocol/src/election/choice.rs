@@ -7,10 +7,10 @@ use crate::config::Millis;
 use crate::delegation::rules;
 use crate::manifest::{Manifest, Recovered};
 use crate::membership::registry::Registry;
-use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
 use crate::reconcile::Run;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
+use netsy_mutants::{Mutant, is_mutant};
 use std::cmp::Reverse;
 
 /// How long to wait for further promises once there is an election quorum.
@@ -31,45 +31,44 @@ pub(super) struct View<'a> {
     pub(super) elector: &'a NodeId,
     pub(super) peers: &'a Peers,
     pub(super) nodes: &'a Registry,
-    pub(super) mutant: Option<Mutant>,
 }
 
 /// R33: whether an election that began `elapsed` ago still waits for a fit candidate.
-fn has_time_for_fit_candidate(elapsed: Millis, mutant: Option<Mutant>) -> bool {
-    elapsed < FIT_CANDIDATE_WAIT && !is_mutant!(mutant, UnfitWinnerNotAwaited)
+fn has_time_for_fit_candidate(elapsed: Millis) -> bool {
+    elapsed < FIT_CANDIDATE_WAIT && !is_mutant(Mutant::UnfitWinnerNotAwaited)
 }
 
 /// R6: an election through the bucket needs promises from the election quorum (`Qe`). Even if that quorum is 0, the
 /// winner must have promised.
-fn votes_needed(manifest: &Manifest, mutant: Option<Mutant>) -> usize {
-    if is_mutant!(mutant, ElectionQuorumMinusOne) {
+fn votes_needed(manifest: &Manifest) -> usize {
+    if is_mutant(Mutant::ElectionQuorumMinusOne) {
         return manifest.rule().election.saturating_sub(1).max(1);
     }
     manifest.rule().election.max(1)
 }
 
 /// R6: a node without a vote may win if the election quorum is 0. Every committed write is then in the bucket.
-fn any_node_may_win(manifest: &Manifest, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, NobodyElects) && manifest.voters.is_empty() {
+fn any_node_may_win(manifest: &Manifest) -> bool {
+    if is_mutant(Mutant::NobodyElects) && manifest.voters.is_empty() {
         return false;
     }
     manifest.rule().election == 0
 }
 
 /// R11: a vote belongs to the database (incarnation) that the manifest names, so a node that lost its disk has none.
-fn has_vote(manifest: &Manifest, voter: &Voter, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, IgnoreIncarnation) {
+fn has_vote(manifest: &Manifest, voter: &Voter) -> bool {
+    if is_mutant(Mutant::IgnoreIncarnation) {
         return manifest.voters.iter().any(|named| named.node_id == voter.node_id);
     }
     manifest.is_voter(voter)
 }
 
 /// R6: logs are ranked by their last entry's term, then by their last index.
-fn log_rank(end: Run, mutant: Option<Mutant>) -> (Term, LogIndex) {
-    if is_mutant!(mutant, PickAnyPromiser) {
+fn log_rank(end: Run) -> (Term, LogIndex) {
+    if is_mutant(Mutant::PickAnyPromiser) {
         return (Term(0), LogIndex(0));
     }
-    if is_mutant!(mutant, PickByIndexOnly) {
+    if is_mutant(Mutant::PickByIndexOnly) {
         return (Term(0), end.last_index);
     }
     (end.term, end.last_index)
@@ -77,16 +76,16 @@ fn log_rank(end: Run, mutant: Option<Mutant>) -> (Term, LogIndex) {
 
 /// R12: there is no election without the database whose log a recovery kept, until a Primary has served. That log may
 /// exist nowhere else, and its node need not be a voter.
-fn keeper(manifest: &Manifest, mutant: Option<Mutant>) -> Option<&Voter> {
-    if is_mutant!(mutant, KeptForgotten) {
+fn keeper(manifest: &Manifest) -> Option<&Voter> {
+    if is_mutant(Mutant::KeptForgotten) {
         return None;
     }
     manifest.kept.as_ref()
 }
 
 /// R12: the recovery whose discarded entries do not count when logs are ranked.
-fn last_recovery(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Recovered> {
-    if is_mutant!(mutant, GivenUpComesBack) {
+fn last_recovery(manifest: &Manifest) -> Option<Recovered> {
+    if is_mutant(Mutant::GivenUpComesBack) {
         return None;
     }
     manifest.recovered
@@ -115,8 +114,8 @@ fn contains_kept_log(end: Run, keeper_end: Run, recovery: Option<Recovered>) -> 
 /// R9: the record that a Primary has released its read lease outlasts an election only if it names the outgoing
 /// Primary. An older release says nothing about later leases: its process may be elected again, and exit before it has
 /// waited those leases out.
-fn kept_release(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Session> {
-    if is_mutant!(mutant, ReleasedLeaseUsed) {
+fn kept_release(manifest: &Manifest) -> Option<Session> {
+    if is_mutant(Mutant::ReleasedLeaseUsed) {
         return manifest.released;
     }
     manifest.released.filter(|session| *session == manifest.primary.session)
@@ -133,9 +132,9 @@ impl Election {
     /// The manifest to swap in, once there are enough promises and the grace period for more has passed. Its nonce is
     /// still the old one.
     pub(super) fn decide(&mut self, now: Millis, view: View<'_>) -> Option<Manifest> {
-        let View { peers, mutant, .. } = view;
+        let View { peers, .. } = view;
         let is_already_decided = self.step != Step::Requesting;
-        if is_already_decided || !self.has_quorum(mutant) {
+        if is_already_decided || !self.has_quorum() {
             return None;
         }
 
@@ -143,7 +142,7 @@ impl Election {
         let winner = self.candidates(view).into_iter().max_by_key(|promise| self.rank(promise, view))?;
 
         // R33: an unfit winner would only need another election, which the fastest disk would win again.
-        let has_time = has_time_for_fit_candidate(now.saturating_sub(self.started), mutant);
+        let has_time = has_time_for_fit_candidate(now.saturating_sub(self.started));
         if has_time && !self.is_fit(winner) && self.expects_fit_candidate(view) {
             return None;
         }
@@ -151,12 +150,12 @@ impl Election {
         // The winner is safe already. The grace period only gives a better candidate time to respond.
         let by_voters = self.delegated.is_some();
         let skips_grace = by_voters && self.is_desirable(winner);
-        let is_within_grace = now.saturating_sub(quorum_since) < self.grace(mutant);
+        let is_within_grace = now.saturating_sub(quorum_since) < self.grace();
         if is_within_grace && !skips_grace && self.expects_more(peers) {
             return None;
         }
 
-        Some(self.next_manifest(winner, mutant))
+        Some(self.next_manifest(winner))
     }
 
     /// R33: whether the node that gave `promise` can be expected to serve. A recovery needs only the best log.
@@ -183,7 +182,7 @@ impl Election {
     }
 
     fn who_may_lead<'a>(&'a self, view: View<'a>) -> Candidates<'a> {
-        Candidates { manifest: &self.manifest, nodes: view.nodes, mutant: view.mutant }
+        Candidates { manifest: &self.manifest, nodes: view.nodes }
     }
 
     /// Whether the voters have no reason to wait for a better candidate than the node that gave `promise`.
@@ -196,10 +195,10 @@ impl Election {
 
     /// The number of promises that this election needs. An election by the voters may need more than an election
     /// through the bucket, because no swap of the manifest decides between two winners (R17).
-    fn votes_needed(&self, mutant: Option<Mutant>) -> usize {
+    fn votes_needed(&self) -> usize {
         match self.delegated {
-            Some(_) => rules::votes_needed(self.manifest.rule(), mutant),
-            None => votes_needed(&self.manifest, mutant),
+            Some(_) => rules::votes_needed(self.manifest.rule()),
+            None => votes_needed(&self.manifest),
         }
     }
 
@@ -215,14 +214,14 @@ impl Election {
 
     /// The promises that count. A learner's promise counts in a recovery, which looks for the best remaining log, and
     /// where every committed write is in the bucket.
-    fn votes(&self, mutant: Option<Mutant>) -> Vec<&Promise> {
-        let learners_count = self.is_recovery() || any_node_may_win(&self.manifest, mutant);
+    fn votes(&self) -> Vec<&Promise> {
+        let learners_count = self.is_recovery() || any_node_may_win(&self.manifest);
 
         let mut votes = vec![];
         for promise in self.promises.values() {
             let promiser = promise.process.voter();
             let counts_without_vote = learners_count && !self.is_declared_lost(&promiser);
-            if has_vote(&self.manifest, &promiser, mutant) || counts_without_vote {
+            if has_vote(&self.manifest, &promiser) || counts_without_vote {
                 votes.push(promise);
             }
         }
@@ -231,21 +230,21 @@ impl Election {
 
     /// The database that must promise because an earlier recovery kept its log (see [`keeper`]), unless the operator
     /// has now declared that database lost too.
-    fn required_keeper(&self, mutant: Option<Mutant>) -> Option<&Voter> {
-        keeper(&self.manifest, mutant).filter(|voter| !self.is_declared_lost(voter))
+    fn required_keeper(&self) -> Option<&Voter> {
+        keeper(&self.manifest).filter(|voter| !self.is_declared_lost(voter))
     }
 
     /// Whether enough nodes have promised to pick a winner safely.
-    fn has_quorum(&self, mutant: Option<Mutant>) -> bool {
+    fn has_quorum(&self) -> bool {
         // The log that an earlier recovery kept may exist on one disk only.
-        let lacks_kept_log = self.required_keeper(mutant).is_some_and(|keeper| !self.has_promised(keeper));
+        let lacks_kept_log = self.required_keeper().is_some_and(|keeper| !self.has_promised(keeper));
         if lacks_kept_log {
             return false;
         }
 
-        let votes = self.votes(mutant).len();
+        let votes = self.votes().len();
         if !self.is_recovery() {
-            return votes >= self.votes_needed(mutant);
+            return votes >= self.votes_needed();
         }
 
         // R12: a recovery needs a promise from every voter that was not declared lost.
@@ -260,14 +259,14 @@ impl Election {
     }
 
     /// How long to wait for further promises once there is a quorum.
-    fn grace(&self, mutant: Option<Mutant>) -> Millis {
+    fn grace(&self) -> Millis {
         // The voters avoid a node only if it is a Primary that transfers its leadership.
         let is_transfer_by_voters = self.delegated.is_some() && self.avoid.is_some();
         if self.is_recovery() {
             GRACE_RECOVER
         } else if is_transfer_by_voters {
             GRACE_SUCCESSOR
-        } else if any_node_may_win(&self.manifest, mutant) {
+        } else if any_node_may_win(&self.manifest) {
             GRACE_ALL
         } else {
             GRACE
@@ -276,20 +275,19 @@ impl Election {
 
     /// The promises among which the winner is picked.
     fn candidates(&self, view: View<'_>) -> Vec<&Promise> {
-        let mutant = view.mutant;
-        let mut candidates = self.votes(mutant);
+        let mut candidates = self.votes();
         // A recovery must keep the best remaining log, whichever node has that log.
         if !self.is_recovery() {
             // R33: this drops no voter's promise, so what remains is still a quorum.
             candidates.retain(|promise| !self.who_may_lead(view).awaits_promotion(&promise.process.node_id));
-            self.drop_undesirable(&mut candidates, self.votes_needed(mutant));
+            self.drop_undesirable(&mut candidates, self.votes_needed());
         }
 
         // R12: the winner must have the log that an earlier recovery kept. Its keeper may win even without a vote.
-        if let Some(keeper) = self.required_keeper(mutant)
+        if let Some(keeper) = self.required_keeper()
             && let Some(kept) = promise_of(&self.promises, keeper)
         {
-            let recovery = last_recovery(&self.manifest, mutant);
+            let recovery = last_recovery(&self.manifest);
             candidates.retain(|promise| contains_kept_log(promise.end, kept.end, recovery));
             candidates.push(kept);
         }
@@ -315,10 +313,10 @@ impl Election {
 
     /// Ranks a candidate by its log, without the entries that a recovery discarded. The other fields break ties.
     fn rank(&self, promise: &Promise, view: View<'_>) -> Rank {
-        let View { elector, mutant, .. } = view;
+        let View { elector, .. } = view;
         let node = &promise.process.node_id;
         Rank {
-            log: log_rank(valid_end(promise.end, last_recovery(&self.manifest, mutant)), mutant),
+            log: log_rank(valid_end(promise.end, last_recovery(&self.manifest))),
             is_staying: !promise.stopping,
             is_not_learner: !view.nodes.is_held_learner(node),
             is_not_avoided: !self.is_avoided(promise),
@@ -332,13 +330,13 @@ impl Election {
     }
 
     /// R6: the new term and its Primary. The voters and the quorum stay, except in a recovery.
-    fn next_manifest(&self, winner: &Promise, mutant: Option<Mutant>) -> Manifest {
+    fn next_manifest(&self, winner: &Promise) -> Manifest {
         let old = &self.manifest;
         let mut new = Manifest {
             term: self.term,
             primary: winner.process.clone(),
             previous: Some(old.primary.clone()),
-            released: kept_release(old, mutant),
+            released: kept_release(old),
             config_version: old.config_version + 1,
             ..old.clone()
         };
@@ -351,7 +349,7 @@ impl Election {
             }
 
             // The recovery keeps the winner's log, and later elections need that log until a Primary has served.
-            let index = valid_end(winner.end, last_recovery(old, mutant)).last_index;
+            let index = valid_end(winner.end, last_recovery(old)).last_index;
             new.recovered = Some(Recovered { term: self.term, index });
             new.kept = Some(winner.process.voter());
         }
@@ -426,7 +424,7 @@ mod tests {
         let elector = process("elector");
         let mut nodes = Registry::new(0, &elector, "", vec![]);
         nodes.hold_learner(&process("held").node_id, true);
-        election.decide(now, View { elector: &elector.node_id, peers: &Peers::new(0), nodes: &nodes, mutant: None })
+        election.decide(now, View { elector: &elector.node_id, peers: &Peers::new(0), nodes: &nodes })
     }
 
     fn winner(mut election: Election) -> Option<String> {
@@ -435,9 +433,9 @@ mod tests {
 
     #[test]
     fn an_election_needs_qe_promises_and_at_least_one() {
-        assert_eq!(votes_needed(&manifest(&["a", "b", "c"], -1), None), 2);
-        assert_eq!(votes_needed(&manifest(&["a", "b", "c", "d", "e"], 1), None), 4);
-        assert_eq!(votes_needed(&manifest(&["a", "b", "c"], 0), None), 1);
+        assert_eq!(votes_needed(&manifest(&["a", "b", "c"], -1)), 2);
+        assert_eq!(votes_needed(&manifest(&["a", "b", "c", "d", "e"], 1)), 4);
+        assert_eq!(votes_needed(&manifest(&["a", "b", "c"], 0)), 1);
     }
 
     #[test]
@@ -479,14 +477,14 @@ mod tests {
     fn another_incarnation_has_no_vote() {
         let manifest = manifest(&["a"], -1);
         let voter = process("a").voter();
-        assert!(has_vote(&manifest, &voter, None));
-        assert!(!has_vote(&manifest, &Voter { incarnation: Incarnation(2), ..voter }, None));
+        assert!(has_vote(&manifest, &voter));
+        assert!(!has_vote(&manifest, &Voter { incarnation: Incarnation(2), ..voter }));
     }
 
     #[test]
     fn a_later_term_outranks_a_longer_log() {
-        assert!(log_rank(run(2, 5), None) > log_rank(run(1, 9), None));
-        assert!(log_rank(run(2, 6), None) > log_rank(run(2, 5), None));
+        assert!(log_rank(run(2, 5)) > log_rank(run(1, 9)));
+        assert!(log_rank(run(2, 6)) > log_rank(run(2, 5)));
     }
 
     #[test]
@@ -534,7 +532,7 @@ mod tests {
     #[test]
     fn only_the_outgoing_primarys_lease_release_is_kept() {
         let old = manifest(&["a"], -1);
-        let released = |session| kept_release(&Manifest { released: Some(session), ..old.clone() }, None);
+        let released = |session| kept_release(&Manifest { released: Some(session), ..old.clone() });
         assert_eq!(released(old.primary.session), Some(old.primary.session));
         assert_eq!(released(Session(77)), None);
     }

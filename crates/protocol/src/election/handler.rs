@@ -55,7 +55,7 @@ impl ElectionHandler<'_> {
 
         // A transfer names its successor, whatever happened to that node before.
         if election.prefer.is_none() {
-            election.failed_uploaders = self.failover.peers.failed_uploaders(self.now, self.config.mutant);
+            election.failed_uploaders = self.failover.peers.failed_uploaders(self.now);
         }
 
         self.open(why, Election { declared_lost, ..election });
@@ -64,7 +64,6 @@ impl ElectionHandler<'_> {
     /// The term for an election through the bucket that starts from `manifest`.
     fn next_term(&self, manifest: &Manifest, is_recovery: bool) -> Term {
         let elections = self.manifest.elections();
-        let mutant = self.config.mutant;
 
         // R1: a term is never reused, even if the manifest was recreated beside an existing object log.
         let last_used = manifest.term.max(self.manifest.logged_term);
@@ -72,13 +71,13 @@ impl ElectionHandler<'_> {
 
         // A node cannot follow a term below its promise.
         let greatest_promise = self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout());
-        least = rules::followable_term(least, greatest_promise, mutant);
+        least = rules::followable_term(least, greatest_promise);
 
         // A recovery must also pass any term that the lost voters elected without the bucket.
         if is_recovery {
-            least = recovery_term(least, manifest.term, elections, mutant);
+            least = recovery_term(least, manifest.term, elections);
         }
-        elector_term(least, elections, mutant)
+        elector_term(least, elections)
     }
 
     /// Starts an election for the term of `manifest`, under the delegation in `record` (R17).
@@ -134,7 +133,7 @@ impl ElectionHandler<'_> {
         // R11: a promise that lacks its voter's newest stamp is from an earlier process or a restored backup, and does
         // not count. Its node gets another request.
         election.promises.retain(|node, promise| {
-            let Some(newer) = rules::newer_stamp(promise, &election.stamps, self.config.mutant) else { return true };
+            let Some(newer) = rules::newer_stamp(promise, &election.stamps) else { return true };
             self.outbox.send(node, WitnessMessage::Superseded(newer.clone()));
             false
         });
@@ -152,7 +151,7 @@ impl ElectionHandler<'_> {
 
         let not_refused = election.requested.difference(&election.refused);
         let possible_votes = not_refused.filter(|node| !self.failover.peers.is_down(node)).count();
-        let cannot_reach_quorum = possible_votes < votes_needed(election.manifest.rule(), self.config.mutant);
+        let cannot_reach_quorum = possible_votes < votes_needed(election.manifest.rule());
         let later_election_exists = promised > election.term;
         if later_election_exists || cannot_reach_quorum {
             self.failover.end_election(ElectionEnd::Overtaken, "a voter has promised another election", self.outbox);
@@ -174,7 +173,7 @@ impl ElectionHandler<'_> {
 
         // Only an operator could start a recovery again, so a recovery continues in a term that the node accepts.
         if election.is_recovery() {
-            election.term = elector_term(promised, self.manifest.elections(), self.config.mutant);
+            election.term = elector_term(promised, self.manifest.elections());
             election.promises.clear();
             election.retry_at = self.now;
             return false;
@@ -247,7 +246,7 @@ impl ElectionHandler<'_> {
     fn elect(&mut self) {
         let Some(election) = &mut self.failover.election else { return };
         let me = &self.config.me.node_id;
-        let view = View { elector: me, peers: &self.failover.peers, nodes: self.nodes, mutant: self.config.mutant };
+        let view = View { elector: me, peers: &self.failover.peers, nodes: self.nodes };
         let Some(new) = election.decide(self.now, view) else { return };
 
         // Under a delegation, the voters elect without the bucket. Otherwise only the manifest creates the term.
@@ -268,8 +267,8 @@ impl ElectionHandler<'_> {
 
     /// Starts the compare-and-swap that writes `new`, the manifest that names the winner.
     fn swap_election(&mut self, mut new: Manifest) {
-        new.quorum = rules::elected_quorum(&new, self.config.settings.quorum, self.config.mutant);
-        new.nonce = rules::nonce_of(&new, self.random.nonce(), self.config.mutant);
+        new.quorum = rules::elected_quorum(&new, self.config.settings.quorum);
+        new.nonce = rules::nonce_of(&new, self.random.nonce());
 
         let Some(election) = &mut self.failover.election else { return };
         election.proposed = Some(new);
@@ -315,7 +314,6 @@ impl Engine {
     /// Handles the read of the manifest that shows whether the swap of election `id` took effect.
     pub(crate) fn on_election_read(&mut self, id: u64, read: ManifestRead) {
         let is_delegated = self.delegation().is_some();
-        let mutant = self.config.mutant;
         let Some(election) = self.failover.election_with_id(id) else {
             // The election has ended meanwhile, but the manifest may still be news.
             if let ManifestRead::Found(stored) = read {
@@ -334,7 +332,7 @@ impl Engine {
                 let is_withheld = is_unchanged && has_no_voters && !election.outcome_was_unknown;
                 if swap_took_effect {
                     self.elected();
-                } else if is_withheld && rules::yields_to_resumed_voters(is_delegated, mutant) {
+                } else if is_withheld && rules::yields_to_resumed_voters(is_delegated) {
                     let why = "the voters have resumed the cluster";
                     self.failover.end_election(ElectionEnd::Overtaken, why, &mut self.outbox);
                 } else if is_unchanged {

@@ -10,7 +10,6 @@ use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::lifecycle::Lifecycle;
 use crate::message::Message;
-use crate::mutant::is_mutant;
 use crate::outbox::Outbox;
 use crate::reconcile::Run;
 use crate::replication::local_log::LocalLog;
@@ -18,6 +17,7 @@ use crate::replication::primary::Primary;
 use crate::replication::replica::Replica;
 use crate::witness::{Witness, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// A response that is sent once the promise, and everything accepted before it, is durable.
 #[derive(Clone, Debug)]
@@ -35,8 +35,8 @@ const RESPONSES_MAX: usize = 64;
 
 impl Primary {
     /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
-    pub(crate) fn promised_later_term(&self, log: &LocalLog, config: &Config) -> bool {
-        log.promised() > self.term && !is_mutant!(config.mutant, PrimaryIgnoresOwnPromise)
+    pub(crate) fn promised_later_term(&self, log: &LocalLog) -> bool {
+        log.promised() > self.term && !is_mutant(Mutant::PrimaryIgnoresOwnPromise)
     }
 }
 
@@ -66,7 +66,7 @@ impl PromiseHandler<'_> {
         }
 
         let (seq, promise) = self.log.promise(term);
-        self.outbox.local((seq, rules::stored_promise(promise, self.config.mutant)));
+        self.outbox.local((seq, rules::stored_promise(promise)));
 
         self.replica.leave_old_primary(term, self.outbox);
         if let Some(primary) = &mut self.primary
@@ -81,7 +81,7 @@ impl PromiseHandler<'_> {
     /// Whether anything of `term` may be accepted, which R2 forbids below the promise. Raises the promise to `term`.
     pub(crate) fn accepts(&mut self, term: Term) -> bool {
         self.raise(term);
-        rules::may_accept(term, self.log.promised(), self.config.mutant)
+        rules::may_accept(term, self.log.promised())
     }
 
     /// Handles an Elector's request to promise `term`, which is like a vote request in Raft.
@@ -100,7 +100,7 @@ impl PromiseHandler<'_> {
 
         // Only a term below the promise is refused. The Elector compares the logs.
         let promised = self.log.promised();
-        if !rules::may_grant(term, promised, self.config.mutant) {
+        if !rules::may_grant(term, promised) {
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
         self.grant(from, election, term);
@@ -117,7 +117,7 @@ impl PromiseHandler<'_> {
             }
         }
 
-        let early = rules::end_before_sync(self.log.durable_end(), self.config.mutant);
+        let early = rules::end_before_sync(self.log.durable_end());
         self.raise(term);
 
         // A repeated request replaces its pending response. If requests outpace the disk, the oldest is dropped.
@@ -185,7 +185,7 @@ impl Engine {
 
     /// Whether this process is a Primary that has promised a later term than its own, and so must not act as Primary.
     pub(crate) fn promised_later_term(&self) -> bool {
-        self.primary.as_ref().is_some_and(|primary| primary.promised_later_term(&self.log, &self.config))
+        self.primary.as_ref().is_some_and(|primary| primary.promised_later_term(&self.log))
     }
 
     /// Handles the news that all disk operations through `seq` are durable, and resumes whatever waited for them.

@@ -42,7 +42,7 @@ impl ElectionHandler<'_> {
 
         let QuorumLost { needed, answered, missing } = loss;
         // R12: no timer starts a recovery. Only a mutant, a rule that a test breaks on purpose, takes this branch.
-        if let Some(lost) = rules::lost_by_timeout(&missing, self.config.mutant) {
+        if let Some(lost) = rules::lost_by_timeout(&missing) {
             self.recover(lost);
         }
         self.outbox.report(Report::QuorumLost { needed, answered, missing });
@@ -86,7 +86,7 @@ impl Engine {
     /// Handles an operator's declaration that these voters are permanently lost. Any node may run the recovery, and two
     /// concurrent recoveries are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
-        match rules::declined_recovery(self.recovery_rejection(&lost), self.config.mutant) {
+        match rules::declined_recovery(self.recovery_rejection(&lost)) {
             Some(why) => self.outbox.report(Report::Declined(Rejection::Recovery(why))),
             None => self.election_handler().recover(&lost),
         }

@@ -12,11 +12,11 @@ use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::manifest::Manifest;
 use crate::message::{Message, TransferReason};
-use crate::mutant::is_mutant;
 use crate::outbox::Outbox;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use netsy_api::ids::{NodeId, Term};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// A Primary that needs its uploads to take over or to commit requests a transfer once they have failed for this long,
 /// even if its other requests succeed.
@@ -41,14 +41,14 @@ impl Primary {
         // An incomplete election leaves nodes with a promise that keeps them from taking part in this term.
         let interval = config.settings.heartbeat_interval;
         let peer_keeps_refusing = self.refused.is_some_and(|(since, _)| now.saturating_sub(since) >= interval);
-        let is_blocked = self.promised_later_term(log, config) || peer_keeps_refusing;
+        let is_blocked = self.promised_later_term(log) || peer_keeps_refusing;
 
         // A late quorum may mean that voters are missing. An election could then fail, and its promises would block
         // this Primary without electing a successor.
         let quorum_is_late = self.late;
         let yields_for_bucket = self.has_lost_bucket(now, bucket) && !quorum_is_late;
 
-        let Some(reason) = rules::transfer_reason(is_blocked, yields_for_bucket, config.mutant) else { return };
+        let Some(reason) = rules::transfer_reason(is_blocked, yields_for_bucket) else { return };
         self.next_transfer_request = now + interval;
         outbox.send(elector, Message::HandOver { term: self.term, to: None, reason });
     }
@@ -57,7 +57,7 @@ impl Primary {
     /// other requests succeed.
     pub(super) fn request_relief_if_stalled(&mut self, now: Millis, lock: &Lock, config: &Config, outbox: &mut Outbox) {
         let Some(elector) = lock.elector() else { return };
-        if now < self.next_transfer_request || !self.has_stalled_takeover(now, config) {
+        if now < self.next_transfer_request || !self.has_stalled_takeover(now) {
             return;
         }
 
@@ -66,8 +66,8 @@ impl Primary {
         outbox.send(elector, Message::HandOver { term: self.term, to: None, reason });
     }
 
-    fn has_stalled_takeover(&self, now: Millis, config: &Config) -> bool {
-        if is_mutant!(config.mutant, StalledTakeoverKept) {
+    fn has_stalled_takeover(&self, now: Millis) -> bool {
+        if is_mutant(Mutant::StalledTakeoverKept) {
             return false;
         }
         !self.replicates() && self.uploads_failing_since.is_some_and(|since| now >= since + UPLOAD_FAILURE_TIMEOUT)
@@ -158,7 +158,7 @@ impl Engine {
     /// R33: whether a node other than `primary` may lead, and has had a recent response from object storage. A peer must
     /// have reported that lately.
     fn has_relief_for(&self, primary: &NodeId, manifest: &Manifest) -> bool {
-        let candidates = Candidates { manifest, nodes: &self.nodes, mutant: self.config.mutant };
+        let candidates = Candidates { manifest, nodes: &self.nodes };
         let own_report = self.my_report();
         let reports = self.failover.peers.fresh_reports(self.now, self.config.heartbeat_timeout());
         reports.chain([&own_report]).any(|report| {
@@ -211,7 +211,7 @@ impl Engine {
         {
             if exists {
                 // Further uploads would race with the seal by which the successor fences this Primary.
-                primary.uploads_paused_until = rules::upload_pause_end(self.now, self.config.mutant);
+                primary.uploads_paused_until = rules::upload_pause_end(self.now);
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
                 // Unlike in Raft, a peer's promise deposes nobody. This Primary later requests an election.

@@ -1,13 +1,12 @@
 //! The takeover of the object log at the start of a term (R4), and stepping down.
 
 use crate::command::{BucketCall, Command, Report};
-use crate::config::{Config, Millis};
+use crate::config::Millis;
 use crate::delegation::authority::Delegating;
 use crate::election::rules;
 use crate::engine::Engine;
 use crate::event::BucketResult;
 use crate::message::Message;
-use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::read::rules::{lease_wait, must_wait_for_lease, waits_for_lease};
 use crate::reconcile::Run;
@@ -15,6 +14,7 @@ use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary, Seal};
 use crate::replication::truncation;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// Delay before retrying a failed object storage request of the takeover.
 const RETRY: Millis = 200;
@@ -22,11 +22,11 @@ const RETRY: Millis = 200;
 impl Primary {
     /// Whether a chunk of `chunk_term` in the object log deposes this Primary-elect (R4). Either the chunk is from a
     /// later Primary, or the manifest was lost and recreated, and an earlier Primary led in this same term (R1).
-    pub(crate) fn is_deposed_by(&self, chunk_term: Term, config: &Config) -> bool {
-        if is_mutant!(config.mutant, SealAfterHigherTerm) {
+    pub(crate) fn is_deposed_by(&self, chunk_term: Term) -> bool {
+        if is_mutant(Mutant::SealAfterHigherTerm) {
             return false;
         }
-        if is_mutant!(config.mutant, ResumeTerm) && chunk_term == self.term {
+        if is_mutant(Mutant::ResumeTerm) && chunk_term == self.term {
             return false;
         }
 
@@ -38,12 +38,12 @@ impl Primary {
     /// Whether this Primary-elect may continue after the attempt to create its `seal`. Another chunk in the seal's
     /// place deposes it only if that chunk has a later term (R4). A chunk that was garbage-collected shows no term
     /// (R3).
-    fn survives(&self, seal: &BucketResult, config: &Config) -> Result<(), Deposed> {
-        if is_mutant!(config.mutant, CleanedUpDeposes) && *seal == BucketResult::SealCleanedUp {
+    fn survives(&self, seal: &BucketResult) -> Result<(), Deposed> {
+        if is_mutant(Mutant::CleanedUpDeposes) && *seal == BucketResult::SealCleanedUp {
             return Err(Deposed(None));
         }
         match seal {
-            BucketResult::SealTaken(other) if self.is_deposed_by(other.term, config) => Err(Deposed(Some(other.term))),
+            BucketResult::SealTaken(other) if self.is_deposed_by(other.term) => Err(Deposed(Some(other.term))),
             _ => Ok(()),
         }
     }
@@ -67,19 +67,18 @@ struct SealHandler<'a> {
     primary: &'a mut Primary,
     outbox: &'a mut Outbox,
     log: &'a LocalLog,
-    config: &'a Config,
     now: Millis,
 }
 
 impl SealHandler<'_> {
     /// Writes the seal: an empty chunk that takes the object log's next number, and so fences the previous Primary.
     fn create_seal(&mut self) {
-        if !rules::needs_seal(self.primary.seal, self.config.mutant) {
+        if !rules::needs_seal(self.primary.seal) {
             return self.sealed();
         }
 
         // R2: a Primary that promised a later term creates no chunk, and waits to be replaced.
-        if self.primary.promised_later_term(self.log, self.config) {
+        if self.primary.promised_later_term(self.log) {
             return self.retry_seal_later();
         }
 
@@ -93,7 +92,7 @@ impl SealHandler<'_> {
     /// Handles the result of the create-only write of the seal. Fails if a later term's chunk has taken the seal's
     /// number.
     fn on_seal(&mut self, result: BucketResult) -> Result<(), Deposed> {
-        self.primary.survives(&result, self.config)?;
+        self.primary.survives(&result)?;
 
         // A Primary that the voters elected serves without its seal.
         let has_failed = matches!(result, BucketResult::Unknown | BucketResult::Refused(_));
@@ -126,7 +125,7 @@ impl SealHandler<'_> {
         self.outbox.report(Report::SealTaken(seq));
 
         // Unless the previous Primary learns of this term and stops uploading, it could win every race.
-        if rules::notifies_previous(self.primary.seal_losses, self.config.mutant)
+        if rules::notifies_previous(self.primary.seal_losses)
             && let Some(previous) = &self.primary.manifest.previous
         {
             self.outbox.send(&previous.node_id, Message::HigherTerm { term: self.primary.term, exists: true });
@@ -140,7 +139,7 @@ impl SealHandler<'_> {
     fn check_seal(&mut self, seq: ChunkSeq) {
         let term = self.primary.term;
         self.primary.seq = seq;
-        if !rules::needs_check(self.primary.seal, self.config.mutant) {
+        if !rules::needs_check(self.primary.seal) {
             return self.sealed();
         }
 
@@ -207,8 +206,8 @@ impl Engine {
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
         primary.delegating = Delegating::new(self.manifest.elections(), self.manifest.moved_here().cloned());
         // R9: the previous Primary may still serve reads under a lease, which must expire before this Primary serves.
-        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.config.mutant) {
-            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.config.mutant);
+        if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by) {
+            let wait = lease_wait(&primary.manifest, self.config.settings.read_lease);
             primary.lease_wait_until = self.now + wait;
         }
 
@@ -230,8 +229,8 @@ impl Engine {
         // R4: a later term in the object log deposes this Primary. The load skips a snapshot that the local log already
         // covers, so only the last chunk may reveal that term.
         if let Some(last_chunk) = last_chunk {
-            let last_term = rules::snapshot_term(last_chunk.term, self.config.mutant);
-            if primary.is_deposed_by(last_term, &self.config) {
+            let last_term = rules::snapshot_term(last_chunk.term);
+            if primary.is_deposed_by(last_term) {
                 return self.step_down_for_term(last_term);
             }
         }
@@ -280,8 +279,7 @@ impl Engine {
     fn truncate_discarded(&mut self, term: Term) -> bool {
         let Some(primary) = &self.primary else { return false };
         let Some(recovery) = primary.manifest.recovered else { return true };
-        let truncate_after =
-            truncation::after_recovery(self.log.runs(), primary.uploaded, recovery, self.config.mutant);
+        let truncate_after = truncation::after_recovery(self.log.runs(), primary.uploaded, recovery);
         let Some(last_kept) = truncate_after else {
             return true; // This log has no discarded entries.
         };
@@ -295,8 +293,8 @@ impl Engine {
     }
 
     fn seal_handler(&mut self) -> Option<SealHandler<'_>> {
-        let Self { primary, outbox, log, config, now, .. } = self;
-        Some(SealHandler { primary: primary.as_mut()?, outbox, log, config, now: *now })
+        let Self { primary, outbox, log, now, .. } = self;
+        Some(SealHandler { primary: primary.as_mut()?, outbox, log, now: *now })
     }
 
     /// Writes the seal that fences the previous Primary, if this process is still a Primary.
@@ -337,16 +335,15 @@ impl Engine {
     pub(crate) fn advance_after_tail_upload(&mut self) {
         self.revoke_after_seal();
 
-        let mutant = self.config.mutant;
         let Some(primary) = &mut self.primary else { return };
         let Phase::Tail { through } = primary.phase else { return };
         // R16: until a predecessor's delegation is revoked, the voters could elect a second Primary without the bucket.
         let awaits_revocation = primary.delegating.authority.voters_may_elect();
-        if !rules::is_tail_uploaded(primary.uploaded, through, mutant) || awaits_revocation {
+        if !rules::is_tail_uploaded(primary.uploaded, through) || awaits_revocation {
             return;
         }
 
-        if waits_for_lease(self.now, primary.lease_wait_until, mutant) {
+        if waits_for_lease(self.now, primary.lease_wait_until) {
             primary.phase = Phase::LeaseWait;
             return;
         }
@@ -357,7 +354,7 @@ impl Engine {
     fn lead(&mut self) {
         let Some(primary) = &mut self.primary else { return };
         // R2: a Primary-elect that promised a later term must not serve. It idles in `LeaseWait` until it is replaced.
-        if primary.promised_later_term(&self.log, &self.config) {
+        if primary.promised_later_term(&self.log) {
             primary.phase = Phase::LeaseWait;
             return;
         }

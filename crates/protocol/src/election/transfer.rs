@@ -79,7 +79,7 @@ impl Primary {
             None => self.caught_up_index,
         };
 
-        let candidates = Candidates { manifest: &self.manifest, nodes, mutant: config.mutant };
+        let candidates = Candidates { manifest: &self.manifest, nodes };
         let is_voter = |replica: &ReplicaProgress| self.manifest.is_voter(&replica.process.voter());
         let is_live = |replica: &ReplicaProgress| now.saturating_sub(replica.last_heard) <= config.heartbeat_timeout();
 
@@ -201,7 +201,7 @@ impl TransferHandler<'_> {
         }
 
         // The Elector is also the fallback for a successor that has not acted on the first request.
-        let election_has_begun = self.primary.promised_later_term(self.log, self.config);
+        let election_has_begun = self.primary.promised_later_term(self.log);
         let needs_fallback = is_repeat && !election_has_begun;
         let needs_elector = !transfer.direct || needs_fallback;
         if needs_elector && let Some(elector) = self.lock.elector() {
@@ -295,7 +295,7 @@ impl Engine {
     /// R33: a learner that was elected for its log transfers leadership, once no election needs that log any more.
     fn transfer_if_learner(&mut self) {
         let Some(primary) = &self.primary else { return };
-        let candidates = Candidates { manifest: &primary.manifest, nodes: &self.nodes, mutant: self.config.mutant };
+        let candidates = Candidates { manifest: &primary.manifest, nodes: &self.nodes };
         if !candidates.leads_as_learner(&self.config.me.voter()) || self.now < primary.next_learner_transfer {
             return;
         }

@@ -16,7 +16,6 @@ use crate::manifest::Manifest;
 use crate::manifest_view::{ManifestRead, ManifestView};
 use crate::membership::registry::Registry;
 use crate::membership::rules;
-use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
 use crate::read::rules::may_lease;
@@ -24,6 +23,7 @@ use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use crate::witness::Stamps;
 use netsy_api::ids::{LogIndex, Nonce};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// A change whose swap has not been sent is cancelled after this long, unless the node is shutting down.
 const CHANGE_TIMEOUT: Millis = 5_000;
@@ -69,17 +69,11 @@ pub(crate) struct Change {
 impl Change {
     /// R10 (2): everything in the log as of step (1) must be in the object log, or durable on the new rule's quorum.
     /// What unregistered voters acknowledged must be in the object log in any case (R11).
-    fn may_swap(
-        &self,
-        old: &Manifest,
-        uploaded: LogIndex,
-        on_new_quorum: Option<LogIndex>,
-        mutant: Option<Mutant>,
-    ) -> bool {
-        if is_mutant!(mutant, ChangeSkipsCatchUp) {
+    fn may_swap(&self, old: &Manifest, uploaded: LogIndex, on_new_quorum: Option<LogIndex>) -> bool {
+        if is_mutant(Mutant::ChangeSkipsCatchUp) {
             return true;
         }
-        if is_mutant!(mutant, QuorumChangeUnchecked) && self.new.voters == old.voters {
+        if is_mutant(Mutant::QuorumChangeUnchecked) && self.new.voters == old.voters {
             return true;
         }
 
@@ -91,23 +85,23 @@ impl Change {
 
     /// R10 (2): applies [`may_swap`](Self::may_swap) to the tracker's indexes. Without a tracker, nothing is durable.
     fn has_caught_up(&self, old: &Manifest, tracker: Option<&CommitTracker>, config: &Config) -> bool {
-        if is_mutant!(config.mutant, ChangeBeforeReady) && tracker.is_none() {
+        if is_mutant(Mutant::ChangeBeforeReady) && tracker.is_none() {
             return true;
         }
         tracker.is_some_and(|tracker| {
             let on_new_quorum = tracker.quorum_index_of(&VoterConfig::of(&self.new, config));
-            self.may_swap(old, tracker.in_object_log(), on_new_quorum, config.mutant)
+            self.may_swap(old, tracker.in_object_log(), on_new_quorum)
         })
     }
 
     /// R10: a swap that was sent may still take effect, even after a read has returned the old manifest.
-    fn may_cancel(&self, mutant: Option<Mutant>) -> bool {
-        self.step == Step::Waiting || is_mutant!(mutant, OldManifestMeansFailed)
+    fn may_cancel(&self) -> bool {
+        self.step == Step::Waiting || is_mutant(Mutant::OldManifestMeansFailed)
     }
 
-    fn swap(&mut self, manifest: &ManifestView, config: &Config, outbox: &mut Outbox) {
+    fn swap(&mut self, manifest: &ManifestView, outbox: &mut Outbox) {
         self.step = Step::Swapping;
-        let expected = rules::expected_nonce(self.from, manifest.latest(), config.mutant);
+        let expected = rules::expected_nonce(self.from, manifest.latest());
         outbox.swap_manifest(Purpose::ChangeSwap(self.new.nonce), expected, self.new.clone(), Some(self.elections));
     }
 
@@ -126,10 +120,10 @@ impl Primary {
         config: &Config,
         outbox: &mut Outbox,
     ) {
-        let bound = self.promised_later_term(log, config);
+        let bound = self.promised_later_term(log);
         let Some(change) = self.change.as_mut().filter(|change| change.step == Step::Waiting && !bound) else { return };
         if change.has_caught_up(&self.manifest, self.tracker.as_ref(), config) {
-            change.swap(manifest, config, outbox);
+            change.swap(manifest, outbox);
         }
     }
 
@@ -161,12 +155,11 @@ impl ChangeHandler<'_> {
 
     /// Like [`begin`](Self::begin), and sets who elects.
     pub(super) fn begin_with(&mut self, elections: Elections, apply: impl FnOnce(&mut Manifest)) {
-        let bound = self.primary.promised_later_term(self.log, self.config);
+        let bound = self.primary.promised_later_term(self.log);
         let fresh = self.random.nonce();
         let now = self.now;
-        let mutant = self.config.mutant;
         // One at a time, and never after promising a later term (R2).
-        if self.primary.change.is_some() || bound || !rules::may_change(self.primary, mutant) {
+        if self.primary.change.is_some() || bound || !rules::may_change(self.primary) {
             return;
         }
         // R12: the takeover (R4) has uploaded the log that was kept.
@@ -175,7 +168,7 @@ impl ChangeHandler<'_> {
         let delegating = &mut self.primary.delegating;
         if elections != delegating.elections || !Delegation::of(&new).matches(&Delegation::of(&self.primary.manifest)) {
             // The caller tries again after the revocation.
-            if rules::must_revoke(delegating.authority.voters_may_elect(), mutant) {
+            if rules::must_revoke(delegating.authority.voters_may_elect()) {
                 delegating.wants_revocation = true;
                 return;
             }
@@ -184,12 +177,12 @@ impl ChangeHandler<'_> {
             }
         }
         new.config_version = self.primary.manifest.config_version + 1;
-        let nonce = nonce_of(&new, fresh, mutant);
+        let nonce = nonce_of(&new, fresh);
         new.nonce = nonce;
-        let target = rules::catch_up_target(self.log.end().last_index, self.primary.committed(), mutant);
+        let target = rules::catch_up_target(self.log.end().last_index, self.primary.committed());
         let from = self.primary.manifest.nonce;
         let mut upload_target = LogIndex(0);
-        if !rules::witnesses_count(&self.primary.manifest, &new, mutant) {
+        if !rules::witnesses_count(&self.primary.manifest, &new) {
             upload_target = self.primary.stamped.acknowledged;
             self.primary.stamped.revoke();
         }
@@ -205,7 +198,7 @@ impl ChangeHandler<'_> {
             flushed: false,
             outcome_was_unknown: false,
         });
-        if !may_lease(self.primary.change.is_some(), mutant) {
+        if !may_lease(self.primary.change.is_some()) {
             self.primary.lease.invalidate();
         }
         if let (Some(tracker), Some(joint)) = (&mut self.primary.tracker, rules::joint_config(&new, self.config)) {
@@ -244,8 +237,8 @@ impl Engine {
         match read {
             ManifestRead::Found(found) if found.manifest.nonce == nonce => self.change_done(nonce),
             ManifestRead::Found(found) if found.manifest.nonce == from => {
-                if !change.may_cancel(self.config.mutant) {
-                    change.swap(&self.manifest, &self.config, &mut self.outbox);
+                if !change.may_cancel() {
+                    change.swap(&self.manifest, &mut self.outbox);
                 } else if let Some(mut handler) = self.commit_handler() {
                     handler.cancel_change();
                 }
@@ -348,8 +341,7 @@ mod tests {
             flushed: false,
             outcome_was_unknown: false,
         };
-        let may_swap =
-            |uploaded, copies: Option<u64>| change.may_swap(&old, LogIndex(uploaded), copies.map(LogIndex), None);
+        let may_swap = |uploaded, copies: Option<u64>| change.may_swap(&old, LogIndex(uploaded), copies.map(LogIndex));
         assert!(may_swap(10, None));
         assert!(may_swap(4, Some(10)));
         assert!(!may_swap(9, Some(9)));

@@ -114,7 +114,7 @@ impl Primary {
 
 impl ChangeHandler<'_> {
     fn voters_limit(&self, quorum: i32) -> usize {
-        self.config.settings.voters_max.max(1).min(rules::voters_max(quorum, self.config.mutant))
+        self.config.settings.voters_max.max(1).min(rules::voters_max(quorum))
     }
 
     /// Like [`plan_voters`](Self::plan_voters), without waiting for the interval.
@@ -131,8 +131,7 @@ impl ChangeHandler<'_> {
             self.primary.discount_pause(now, silence);
         }
 
-        let may_change = rules::may_change(self.primary, self.config.mutant)
-            && !self.primary.promised_later_term(self.log, self.config);
+        let may_change = rules::may_change(self.primary) && !self.primary.promised_later_term(self.log);
         if !may_change || self.primary.change.is_some() || now < self.primary.next_plan {
             return;
         }
@@ -156,7 +155,7 @@ impl ChangeHandler<'_> {
         let read_lease = Some(self.config.settings.read_lease);
         // A failed transfer, or an earlier term of this process, released the read lease. That record must be removed
         // before a new lease is taken (R9).
-        let released = has_released(&self.primary.manifest, self.config.me.session, self.config.mutant);
+        let released = has_released(&self.primary.manifest, self.config.me.session);
         let resumes_lease = !self.lifecycle.is_stopping() && released && manifest.rule().election == 0;
         let lease_differs = manifest.read_lease != read_lease || resumes_lease;
 
@@ -272,7 +271,7 @@ impl ChangeHandler<'_> {
             let last = voters.iter().filter(|v| **v != me).min_by_key(|v| durable(v)).cloned()?;
             voters.retain(|v| *v != last);
         }
-        let candidates = Candidates { manifest, nodes: self.nodes, mutant: self.config.mutant };
+        let candidates = Candidates { manifest, nodes: self.nodes };
         if !voters.contains(&me) && !candidates.leads_as_learner(&me) {
             if voters.len() >= limit {
                 voters.pop();

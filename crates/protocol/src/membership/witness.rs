@@ -13,13 +13,13 @@ use crate::engine::Engine;
 use crate::event::{LocalSeq, StreamId};
 use crate::manifest::ProcessId;
 use crate::message::Message;
-use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use crate::replication::replica::Replica;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
+use netsy_mutants::{Mutant, is_mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Requests without a response are repeated after this long.
@@ -125,18 +125,18 @@ pub(crate) struct Witness {
 
 impl Witness {
     /// `unregistered` is the boot counter of a process that has not registered.
-    pub(crate) fn new(stamps: Vec<Stamp>, unregistered: Option<u64>, mutant: Option<Mutant>) -> Self {
+    pub(crate) fn new(stamps: Vec<Stamp>, unregistered: Option<u64>) -> Self {
         let mut witness = Self::default();
         witness.stamps.extend(stamps);
         if let Some(boot) = unregistered {
-            witness.start_unregistered(boot, mutant);
+            witness.start_unregistered(boot);
         }
         witness
     }
 
     /// R11: from now on this process needs witnesses.
-    pub(crate) fn start_unregistered(&mut self, boot: u64, mutant: Option<Mutant>) {
-        if is_mutant!(mutant, UnregisteredCounts) {
+    pub(crate) fn start_unregistered(&mut self, boot: u64) {
+        if is_mutant(Mutant::UnregisteredCounts) {
             return;
         }
         self.unregistered = true;
@@ -314,7 +314,7 @@ impl Primary {
         config: &Config,
         outbox: &mut Outbox,
     ) -> Option<StreamId> {
-        let is_trusted = may_witness(registered, self.stamped.of(witness), config.mutant);
+        let is_trusted = may_witness(registered, self.stamped.of(witness));
         let node = &stamp.voter.node_id;
         let stamped = self.stamped.processes.get_mut(node).filter(|s| s.stamp == *stamp)?;
         if witness.session == stamped.session && registered {
@@ -322,7 +322,7 @@ impl Primary {
             return self.stream_of(node);
         }
         if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
-            stamped.witnesses.extend(first_witness(witness, config.mutant));
+            stamped.witnesses.extend(first_witness(witness));
             self.request_witnesses(stamps, config, outbox);
             return None;
         }
@@ -348,26 +348,26 @@ impl Primary {
 /// R11: a node witnesses nothing below its promise, and takes as its own only a stamp that names its session.
 fn may_store(stamp: &Stamp, session: Session, promised: Term, config: &Config) -> bool {
     let is_own = stamp.voter.node_id == config.me.node_id;
-    !is_below_promise(stamp, promised, config.mutant) && (!is_own || session == config.me.session)
+    !is_below_promise(stamp, promised) && (!is_own || session == config.me.session)
 }
 
-fn is_below_promise(stamp: &Stamp, promised: Term, mutant: Option<Mutant>) -> bool {
-    stamp.term < promised && !is_mutant!(mutant, WitnessBelowPromise)
+fn is_below_promise(stamp: &Stamp, promised: Term) -> bool {
+    stamp.term < promised && !is_mutant(Mutant::WitnessBelowPromise)
 }
 
 /// R11: a backup gets back the stamps that it witnessed, but not that of the process that it has forgotten.
 fn may_learn(stamp: &Stamp, config: &Config) -> bool {
-    stamp.voter.node_id != config.me.node_id && !is_mutant!(config.mutant, StampsStayForgotten)
+    stamp.voter.node_id != config.me.node_id && !is_mutant(Mutant::StampsStayForgotten)
 }
 
 /// R11: a witness has registered, or has witnesses of its own.
-fn may_witness(registered: bool, own: Option<&StampedProcess>, mutant: Option<Mutant>) -> bool {
-    registered || own.is_some_and(|own| own.counted) || is_mutant!(mutant, UnregisteredWitness)
+fn may_witness(registered: bool, own: Option<&StampedProcess>) -> bool {
+    registered || own.is_some_and(|own| own.counted) || is_mutant(Mutant::UnregisteredWitness)
 }
 
 /// R11: a process that has stored its own stamp has no witness yet.
-fn first_witness(stamped: &ProcessId, mutant: Option<Mutant>) -> Option<Voter> {
-    if is_mutant!(mutant, WitnessesItself) {
+fn first_witness(stamped: &ProcessId) -> Option<Voter> {
+    if is_mutant(Mutant::WitnessesItself) {
         return Some(stamped.voter());
     }
     None

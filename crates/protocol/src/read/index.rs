@@ -135,12 +135,11 @@ impl ReplicaReads {
         log: &LocalLog,
         replica: &Replica,
         primary: Option<&Primary>,
-        config: &Config,
         outbox: &mut Outbox,
     ) {
         // A Primary's own log is the reference, and needs no verification.
         let serves = primary.is_some_and(Primary::serves);
-        let is_verified = |term| serves || rules::is_verified(term, replica.verified_term, config.mutant);
+        let is_verified = |term| serves || rules::is_verified(term, replica.verified_term);
         let ready = |grant: &Grant| grant.index <= log.applied() && is_verified(grant.term);
         // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
         let Some(last) = self.granted.iter().rposition(ready) else { return };
@@ -203,7 +202,7 @@ pub(crate) fn confirm_response(
     config: &Config,
 ) -> Option<Message> {
     let promised = log.promised();
-    if !rules::may_confirm(term, promised, config.mutant) {
+    if !rules::may_confirm(term, promised) {
         let exists = replica.target.as_ref().is_some_and(|(known, _)| *known >= promised);
         return Some(Message::HigherTerm { term: promised, exists });
     }
@@ -218,7 +217,7 @@ impl Primary {
         let (Some(replica), Some(tracker)) = (replica, &self.tracker) else { return false };
         let mut confirmed = confirmed.clone();
         confirmed.insert(rules::requesting_voter(replica.process.voter(), &self.manifest, config));
-        term == self.term && round_confirms(tracker, &confirmed, config.mutant)
+        term == self.term && round_confirms(tracker, &confirmed)
     }
 }
 
@@ -235,10 +234,10 @@ pub(crate) struct ReadHandler<'a> {
 
 impl ReadHandler<'_> {
     fn begin(&mut self) -> ReadStart {
-        let ready = rules::serves_own_reads(self.primary.phase, self.config.mutant);
+        let ready = rules::serves_own_reads(self.primary.phase);
         let confirmation = self.confirmation_needed();
         let bound = self.promised_later_term();
-        if ready && rules::confirms_alone(confirmation, self.primary.change.is_some(), bound, self.config.mutant) {
+        if ready && rules::confirms_alone(confirmation, self.primary.change.is_some(), bound) {
             return ReadStart::Now(ReadTicket::Own(self.primary.term));
         }
         if !ready || bound {
@@ -254,7 +253,7 @@ impl ReadHandler<'_> {
     }
 
     fn promised_later_term(&self) -> bool {
-        self.primary.promised_later_term(self.log, self.config)
+        self.primary.promised_later_term(self.log)
     }
 
     fn confirmation_needed(&self) -> ReadConfirmation {
@@ -263,17 +262,16 @@ impl ReadHandler<'_> {
     }
 
     fn may_lease(&self) -> bool {
-        rules::may_lease(self.primary.change.is_some(), self.config.mutant)
+        rules::may_lease(self.primary.change.is_some())
     }
 
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
-        let ready = rules::starts_confirmations(self.primary.phase, self.config.mutant);
+        let ready = rules::starts_confirmations(self.primary.phase);
         if self.promised_later_term() || !ready || self.reads.last <= self.primary.confirmed {
             return;
         }
-        let counts =
-            self.primary.tracker.as_ref().is_some_and(|tracker| voters_can_confirm(tracker, self.config.mutant));
+        let counts = self.primary.tracker.as_ref().is_some_and(voters_can_confirm);
         if counts && self.primary.round.is_none() {
             self.send_round();
         } else if !counts {
@@ -323,7 +321,7 @@ impl ReadHandler<'_> {
         if self.primary.term != term {
             return;
         }
-        let voter = counted_voter(Voter { node_id: from, incarnation }, &self.primary.manifest, self.config.mutant);
+        let voter = counted_voter(Voter { node_id: from, incarnation }, &self.primary.manifest);
         let Some(current) = self.primary.round.as_mut().filter(|r| r.number == round) else { return };
         current.confirmed.insert(voter);
         self.advance_round();
@@ -334,8 +332,8 @@ impl ReadHandler<'_> {
             return;
         }
         let (Some(round), Some(tracker)) = (&self.primary.round, &self.primary.tracker) else { return };
-        if round_confirms(tracker, &round.confirmed, self.config.mutant) {
-            let covers = rules::confirmed_reads(round.covers, self.reads.last, self.config.mutant);
+        if round_confirms(tracker, &round.confirmed) {
+            let covers = rules::confirmed_reads(round.covers, self.reads.last);
             self.primary.round = None;
             return self.confirmed(covers);
         }
@@ -354,7 +352,7 @@ impl ReadHandler<'_> {
     }
 
     fn manifest_can_confirm(&self) -> bool {
-        rules::manifest_can_confirm(self.primary.delegating.authority.voters_may_elect(), self.config.mutant)
+        rules::manifest_can_confirm(self.primary.delegating.authority.voters_may_elect())
     }
 
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
@@ -380,7 +378,6 @@ impl ReadHandler<'_> {
         found: Option<&Manifest>,
     ) {
         let me = self.config.me.session;
-        let mutant = self.config.mutant;
         if self.primary.term != term {
             return;
         }
@@ -391,9 +388,9 @@ impl ReadHandler<'_> {
             && !self.promised_later_term()
         {
             // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait.
-            let current = found.nonce == self.primary.manifest.nonce && !rules::has_released(found, me, mutant);
+            let current = found.nonce == self.primary.manifest.nonce && !rules::has_released(found, me);
             if found.rule().election == 0 && current && self.may_lease() && self.primary.phase == Phase::Ready {
-                self.primary.lease.renewed(rules::lease_start(sent, self.now, mutant), found.read_lease.unwrap_or(0));
+                self.primary.lease.renewed(rules::lease_start(sent, self.now), found.read_lease.unwrap_or(0));
             }
             self.confirmed(covers);
         }
@@ -418,13 +415,13 @@ impl ReadHandler<'_> {
                 self.outbox.send(&node, Message::ReadIndex { id, term, index });
             }
             self.reads.add_grant(covers, index, Term(0));
-            self.reads.release(self.log, self.replica, Some(self.primary), self.config, self.outbox);
+            self.reads.release(self.log, self.replica, Some(self.primary), self.outbox);
         }
         self.start_reads();
     }
 
     fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session, confirms: Option<Term>) {
-        let ready = rules::gives_read_index(self.primary.phase, self.config.mutant);
+        let ready = rules::gives_read_index(self.primary.phase);
         // A Primary that replicates is about to serve, and then confirms the requests that wait.
         if !(ready || self.primary.replicates()) || self.promised_later_term() {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
@@ -489,7 +486,7 @@ impl Engine {
         }
 
         let (term, _) = self.replica.target.as_ref()?;
-        let confirms = rules::request_confirms(*term, self.log.promised(), self.config.mutant);
+        let confirms = rules::request_confirms(*term, self.log.promised());
         (confirms && self.witness.counts_in(*term)).then_some(*term)
     }
 
@@ -526,7 +523,7 @@ impl Engine {
     pub(crate) fn on_read_index(&mut self, id: u64, index: LogIndex, term: Term) {
         let Some(pending) = self.reads.pending.take_if(|pending| pending.id == id) else { return };
         self.reads.add_grant(pending.covers, index, term);
-        self.reads.release(&self.log, &self.replica, self.primary.as_deref(), &self.config, &mut self.outbox);
+        self.reads.release(&self.log, &self.replica, self.primary.as_deref(), &mut self.outbox);
         if self.primary.is_none() {
             self.request_read_index();
         }

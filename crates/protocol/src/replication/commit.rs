@@ -2,9 +2,9 @@
 
 use crate::config::Config;
 use crate::manifest::{Manifest, ProcessId};
-use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::{QuorumRule, Voter};
 use netsy_api::ids::{LogIndex, Term};
+use netsy_mutants::{Mutant, is_mutant};
 use std::collections::BTreeMap;
 
 /// R5: an index is committed when (a) it is durable on a quorum and was created in the current term, or (b) an uploaded
@@ -14,10 +14,10 @@ fn commit_index(on_quorum: Option<LogIndex>, first_of_term: LogIndex, uploaded: 
 }
 
 /// R5 (a): the quorum is the manifest's `Qc` voters, whether or not `primary` is one of them.
-fn commit_rule(manifest: &Manifest, primary: &ProcessId, mutant: Option<Mutant>) -> QuorumRule {
+fn commit_rule(manifest: &Manifest, primary: &ProcessId) -> QuorumRule {
     let rule = manifest.rule();
-    if is_mutant!(mutant, CommitQuorumMinusOne)
-        || (is_mutant!(mutant, PrimaryAlwaysCounts) && !manifest.is_voter(&primary.voter()))
+    if is_mutant(Mutant::CommitQuorumMinusOne)
+        || (is_mutant(Mutant::PrimaryAlwaysCounts) && !manifest.is_voter(&primary.voter()))
     {
         return QuorumRule { commit: rule.commit.map(|quorum| (quorum - 1).max(1)), ..rule };
     }
@@ -25,16 +25,16 @@ fn commit_rule(manifest: &Manifest, primary: &ProcessId, mutant: Option<Mutant>)
 }
 
 /// R5 (a): a replica acknowledges what it has verified with the Primary and stored durably.
-pub(crate) fn receipt_index(verified: LogIndex, durable: LogIndex, mutant: Option<Mutant>) -> LogIndex {
-    if is_mutant!(mutant, AckBeforeSync) {
+pub(crate) fn receipt_index(verified: LogIndex, durable: LogIndex) -> LogIndex {
+    if is_mutant(Mutant::AckBeforeSync) {
         return verified;
     }
     verified.min(durable)
 }
 
 /// R5 (a), R17: copies commit the entries through `inherited` only together with a later one.
-pub(super) fn first_counted(inherited: LogIndex, mutant: Option<Mutant>) -> LogIndex {
-    if is_mutant!(mutant, CountsEarlierTerms) {
+pub(super) fn first_counted(inherited: LogIndex) -> LogIndex {
+    if is_mutant(Mutant::CountsEarlierTerms) {
         return LogIndex(0);
     }
     inherited.next()
@@ -52,7 +52,7 @@ pub struct VoterConfig {
 impl VoterConfig {
     /// The voter configuration of `manifest`, in which this process is the Primary.
     pub(crate) fn of(manifest: &Manifest, config: &Config) -> Self {
-        Self { rule: commit_rule(manifest, &config.me, config.mutant), voters: manifest.voters.clone() }
+        Self { rule: commit_rule(manifest, &config.me), voters: manifest.voters.clone() }
     }
 
     /// Whether the voters that satisfy `yes` form a commit quorum.
@@ -91,18 +91,12 @@ impl CommitTracker {
     }
 
     /// R4, R5: the takeover has committed the log through its `end`, and not only what was `uploaded` before.
-    pub(super) fn after_takeover(
-        term: Term,
-        voters: VoterConfig,
-        end: LogIndex,
-        uploaded: LogIndex,
-        mutant: Option<Mutant>,
-    ) -> Self {
+    pub(super) fn after_takeover(term: Term, voters: VoterConfig, end: LogIndex, uploaded: LogIndex) -> Self {
         let tracker = Self::new(term, voters.rule, voters.voters, end);
-        if is_mutant!(mutant, NoTailUpload) {
+        if is_mutant(Mutant::NoTailUpload) {
             return Self { uploaded, committed: uploaded, ..tracker };
         }
-        if is_mutant!(mutant, NoTailNoTermCheck) {
+        if is_mutant(Mutant::NoTailNoTermCheck) {
             return Self { uploaded, committed: uploaded, first_of_term: LogIndex(0), ..tracker };
         }
         tracker
@@ -263,13 +257,13 @@ mod tests {
     #[test]
     fn a_primary_without_a_vote_needs_the_whole_quorum() {
         let manifest = crate::fixtures::manifest(&["a", "b", "c"], -1);
-        assert_eq!(commit_rule(&manifest, &manifest.primary, None).commit, Some(2));
+        assert_eq!(commit_rule(&manifest, &manifest.primary).commit, Some(2));
     }
 
     #[test]
     fn a_receipt_covers_only_what_is_both_verified_and_durable() {
-        assert_eq!(receipt_index(LogIndex(7), LogIndex(5), None), LogIndex(5));
-        assert_eq!(receipt_index(LogIndex(3), LogIndex(5), None), LogIndex(3));
+        assert_eq!(receipt_index(LogIndex(7), LogIndex(5)), LogIndex(5));
+        assert_eq!(receipt_index(LogIndex(3), LogIndex(5)), LogIndex(3));
     }
 
     #[test]

@@ -38,12 +38,11 @@ pub(super) fn apply(
     reads: &mut ReplicaReads,
     replica: &Replica,
     primary: Option<&Primary>,
-    config: &Config,
     outbox: &mut Outbox,
 ) {
     if log.apply(index) {
         outbox.push(Command::Show(index));
-        reads.release(log, replica, primary, config, outbox);
+        reads.release(log, replica, primary, outbox);
     }
 }
 
@@ -66,16 +65,14 @@ impl LogHandler<'_> {
     pub(super) fn reconcile(&mut self, welcome: &Welcome) -> Result<(), Rejected> {
         self.replica.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = *welcome;
-        if let Some(index) = rules::applicable_unverified(self.log, commit, self.config.mutant) {
+        if let Some(index) = rules::applicable_unverified(self.log, commit) {
             self.apply(index);
         }
         let own_end = self.log.end().last_index;
         if common > own_end || common > end.last_index {
             return Err(Rejected::Mismatch); // It does not match the log in the Hello.
         }
-        if let Some(after) =
-            truncation::against_primary(self.log.runs(), term, common, end.last_index, self.config.mutant)
-        {
+        if let Some(after) = truncation::against_primary(self.log.runs(), term, common, end.last_index) {
             // R7: an entry of the Primary's own term never conflicts.
             if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
                 return Err(Rejected::Mismatch);
@@ -109,12 +106,12 @@ impl LogHandler<'_> {
             let learned = self.manifest.latest();
             let recovered = self.replica.recovered.max(learned.and_then(|m| m.recovered));
             let known = self.replica.stream.as_ref().map(|s| s.term).max(learned.map(|m| m.term));
-            if !truncation::may_judge_conflict(source_term, known, self.config.mutant) {
+            if !truncation::may_judge_conflict(source_term, known) {
                 // R12: only the manifest shows whether a recovery discarded these entries.
                 self.manifest.refresh_for(self.now, source_term, self.outbox);
                 return Err(Rejected::AwaitsManifest);
             }
-            if truncation::was_discarded(term, recovered, self.config.mutant) {
+            if truncation::was_discarded(term, recovered) {
                 return Err(Rejected::Discarded(text));
             }
             return Err(Rejected::LostCommits(first..=applied, text));
@@ -155,9 +152,7 @@ impl LogHandler<'_> {
     pub(super) fn merge_chunks(&mut self, prev: Run, runs: &[Run], source_term: Term) -> Result<(), Rejected> {
         let merge = self.log.merge(prev, runs).ok_or(Rejected::Mismatch)?;
         let end = runs.last().map_or(prev.last_index, |run| run.last_index);
-        if let Some(after) =
-            truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end, self.config.mutant)
-        {
+        if let Some(after) = truncation::against_object_log(self.log.runs(), self.log.applied(), merge, end) {
             self.truncate(after, source_term)?;
         }
         if let Some(from) = merge.store_from {
@@ -196,22 +191,21 @@ impl LogHandler<'_> {
     /// Applies the entries that the Primary reported as committed, as far as they are verified here (R8).
     fn apply_committed(&mut self) {
         if self.primary.is_none() {
-            let index =
-                self.replica.primary_commit.min(self.replica.verified).min(rules::applicable(self.log, self.config));
+            let index = self.replica.primary_commit.min(self.replica.verified).min(rules::applicable(self.log));
             self.apply(index);
         }
     }
 
     pub(crate) fn apply(&mut self, index: LogIndex) {
-        apply(index, self.log, self.reads, self.replica, self.primary, self.config, self.outbox);
+        apply(index, self.log, self.reads, self.replica, self.primary, self.outbox);
     }
 
     /// Applies what has committed, then sends the durable, verified index to the Primary (R5) if it has advanced.
     pub(crate) fn send_receipt(&mut self) {
         self.apply_committed();
         let Some(stream) = self.replica.stream.as_ref().filter(|s| s.welcomed) else { return };
-        let held = receipt_index(self.replica.verified, self.log.durable(), self.config.mutant);
-        let kept = may_accept(stream.term, self.log.promised(), self.config.mutant);
+        let held = receipt_index(self.replica.verified, self.log.durable());
+        let kept = may_accept(stream.term, self.log.promised());
         if held > self.replica.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
             self.replica.receipted = held;

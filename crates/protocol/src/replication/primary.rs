@@ -215,7 +215,7 @@ impl Primary {
 
     fn begin_commits(&mut self, end: LogIndex, config: &Config) {
         let voters = VoterConfig::of(&self.manifest, config);
-        self.tracker = Some(CommitTracker::after_takeover(self.term, voters, end, self.uploaded, config.mutant));
+        self.tracker = Some(CommitTracker::after_takeover(self.term, voters, end, self.uploaded));
         self.caught_up_index = end;
         self.next_caught_up_index = end;
     }
@@ -224,7 +224,7 @@ impl Primary {
     pub(crate) fn begin_with_no_op(&mut self, inherited: LogIndex, applied: LogIndex, config: &Config) {
         self.phase = Phase::Committing;
         self.seal = Seal::Announcing { failed_at: None };
-        let first_of_term = first_counted(inherited, config.mutant);
+        let first_of_term = first_counted(inherited);
         let voters = VoterConfig::of(&self.manifest, config);
         self.tracker = Some(CommitTracker::inheriting(self.term, voters, first_of_term, applied));
         self.caught_up_index = inherited;
@@ -370,7 +370,7 @@ impl CommitHandler<'_> {
         if !self.primary.stamped.admit_receipt(&replica.process, durable) {
             return false;
         }
-        let voter = counted_voter(replica.process.voter(), &self.primary.manifest, self.config.mutant);
+        let voter = counted_voter(replica.process.voter(), &self.primary.manifest);
         match self.primary.voter_heard.get_mut(&voter) {
             Some(at) => *at = now,
             None => {
@@ -432,7 +432,7 @@ impl CommitHandler<'_> {
     }
 
     fn apply(&mut self, index: LogIndex) {
-        apply(index, self.log, self.reads, self.replica, Some(self.primary), self.config, self.outbox);
+        apply(index, self.log, self.reads, self.replica, Some(self.primary), self.outbox);
     }
 }
 

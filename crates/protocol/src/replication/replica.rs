@@ -176,7 +176,7 @@ impl ReplicaHandler<'_> {
         }
 
         let Some((term, primary)) = self.replica.target.clone() else { return };
-        let is_below_promise = !may_accept(term, self.log.promised(), self.config.mutant);
+        let is_below_promise = !may_accept(term, self.log.promised());
         if primary.node_id == self.config.me.node_id || is_below_promise {
             return;
         }
@@ -241,7 +241,7 @@ impl Engine {
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
         let Some(current) = self.replica.stream.as_mut().filter(|s| s.id == stream) else {
             if let ToReplica::Append(append) = frame
-                && let Some(after) = truncation::against_closed_stream(&self.log, &append, self.config.mutant)
+                && let Some(after) = truncation::against_closed_stream(&self.log, &append)
             {
                 let _ = self.log_handler().truncate(after, append.term);
             }
@@ -293,7 +293,7 @@ impl Engine {
         self.replica_handler().send_alive();
         self.witness.request_stamp(&self.replica, &self.config, &mut self.outbox);
         self.log_handler().send_receipt();
-        self.reads.release(&self.log, &self.replica, self.primary.as_deref(), &self.config, &mut self.outbox);
+        self.reads.release(&self.log, &self.replica, self.primary.as_deref(), &mut self.outbox);
         self.reads.repeat_at_once();
         self.request_read_index();
     }
@@ -375,9 +375,9 @@ impl Engine {
         }
         let chunk_term = match &piece {
             LogPiece::Chunks { chunks, .. } => chunks.iter().map(|c| c.term).max().unwrap_or_default(),
-            LogPiece::Snapshot { covers, .. } => snapshot_term(covers.term, self.config.mutant),
+            LogPiece::Snapshot { covers, .. } => snapshot_term(covers.term),
         };
-        let deposed = self.primary.as_ref().is_some_and(|p| p.is_deposed_by(chunk_term, &self.config));
+        let deposed = self.primary.as_ref().is_some_and(|p| p.is_deposed_by(chunk_term));
         match taking_over {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
             Some(_) if deposed => {
@@ -386,14 +386,12 @@ impl Engine {
             }
             // R18: the log of a Primary that the voters chose is final, and must already hold the piece.
             Some(_) if self.primary.as_ref().is_some_and(|primary| primary.replicates()) => {
-                if rules::is_deposed_by_piece(self.log.holds(&piece), self.config.mutant) {
+                if rules::is_deposed_by_piece(self.log.holds(&piece)) {
                     self.abandon_delegation();
                 }
                 return;
             }
-            None if rules::raises_promise(chunk_term, self.log.promised(), self.config.mutant) => {
-                self.promise_handler().raise(chunk_term)
-            }
+            None if rules::raises_promise(chunk_term, self.log.promised()) => self.promise_handler().raise(chunk_term),
             _ => {}
         }
         let taken = match piece {
@@ -406,7 +404,7 @@ impl Engine {
             // predecessor would be looked up in the local log, which lacks the rejected entries.
             self.replica.refused = Some(call);
             self.outbox.push(Command::Abandon(call));
-        } else if let Some(index) = rules::applicable_after_load(&self.log, taking_over.is_none(), self.config.mutant) {
+        } else if let Some(index) = rules::applicable_after_load(&self.log, taking_over.is_none()) {
             self.log_handler().apply(index);
         }
     }

@@ -142,7 +142,7 @@ impl HandshakeHandler<'_> {
             }
             return false;
         }
-        if !rules::serves_replicas(self.primary, self.config.mutant) {
+        if !rules::serves_replicas(self.primary) {
             self.primary.waiting_hellos.insert(stream, hello);
         } else {
             self.welcome(stream, hello);
@@ -171,7 +171,7 @@ impl HandshakeHandler<'_> {
         let far_behind = !gone && self.is_far_behind(&hello, common);
         let voter = hello.process.voter();
         let seen = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
-        if rules::has_lost_data(common, seen, self.config.mutant) {
+        if rules::has_lost_data(common, seen) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
             let sender = self.primary.receipts_from.get(&voter.node_id);
             let forgetful = sender != Some(&hello.process.session);

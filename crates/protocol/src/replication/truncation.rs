@@ -4,21 +4,15 @@
 use super::local_log::{LocalLog, Merge};
 use crate::manifest::Recovered;
 use crate::message::Append;
-use crate::mutant::{Mutant, is_mutant};
 use crate::reconcile::Runs;
 use netsy_api::ids::{LogIndex, Term};
+use netsy_mutants::{Mutant, is_mutant};
 
 /// R7: against the Primary of `term`, whose log ends at `end` and matches through `common`, a replica deletes only from
 /// the first conflicting index, or entries past that end whose term is below the Primary's.
-pub(crate) fn against_primary(
-    own: &Runs,
-    term: Term,
-    common: LogIndex,
-    end: LogIndex,
-    mutant: Option<Mutant>,
-) -> Option<LogIndex> {
+pub(crate) fn against_primary(own: &Runs, term: Term, common: LogIndex, end: LogIndex) -> Option<LogIndex> {
     let first_unmatched = own.term_at(common.next())?;
-    if is_mutant!(mutant, ReconcileAlwaysTruncates) {
+    if is_mutant(Mutant::ReconcileAlwaysTruncates) {
         return Some(common);
     }
     let conflicts = common < end;
@@ -26,22 +20,16 @@ pub(crate) fn against_primary(
 }
 
 /// R7: a delayed append from a closed stream deletes nothing.
-pub(super) fn against_closed_stream(log: &LocalLog, append: &Append, mutant: Option<Mutant>) -> Option<LogIndex> {
-    if is_mutant!(mutant, OldMessageTruncates) && log.promised() == append.term {
+pub(super) fn against_closed_stream(log: &LocalLog, append: &Append) -> Option<LogIndex> {
+    if is_mutant(Mutant::OldMessageTruncates) && log.promised() == append.term {
         return Some(append.last().last_index).filter(|end| (log.applied()..log.end().last_index).contains(end));
     }
     None
 }
 
 /// R7: against chunks of the object log that end at `end`, a node deletes only from where the terms differ.
-pub(crate) fn against_object_log(
-    own: &Runs,
-    applied: LogIndex,
-    merge: Merge,
-    end: LogIndex,
-    mutant: Option<Mutant>,
-) -> Option<LogIndex> {
-    if is_mutant!(mutant, ReconcileAlwaysTruncates)
+pub(crate) fn against_object_log(own: &Runs, applied: LogIndex, merge: Merge, end: LogIndex) -> Option<LogIndex> {
+    if is_mutant(Mutant::ReconcileAlwaysTruncates)
         && merge.store_from.is_none()
         && (applied..own.end().last_index).contains(&end)
     {
@@ -52,13 +40,8 @@ pub(crate) fn against_object_log(
 
 /// R12: a Primary-elect deletes the entries of terms before the recovery that are neither in the kept log nor in the
 /// object log, which ends at `uploaded`. The first Primary after the recovery uploaded its whole log (R4).
-pub(crate) fn after_recovery(
-    own: &Runs,
-    uploaded: LogIndex,
-    recovered: Recovered,
-    mutant: Option<Mutant>,
-) -> Option<LogIndex> {
-    if is_mutant!(mutant, GivenUpComesBack) {
+pub(crate) fn after_recovery(own: &Runs, uploaded: LogIndex, recovered: Recovered) -> Option<LogIndex> {
+    if is_mutant(Mutant::GivenUpComesBack) {
         return None;
     }
     let kept = uploaded.max(recovered.index);
@@ -66,13 +49,13 @@ pub(crate) fn after_recovery(
 }
 
 /// R12: a conflict with a log of term `source` is judged only by a manifest or a Welcome that is at least as new.
-pub(super) fn may_judge_conflict(source: Term, known: Option<Term>, mutant: Option<Mutant>) -> bool {
-    known >= Some(source) || is_mutant!(mutant, HaltUnlearned)
+pub(super) fn may_judge_conflict(source: Term, known: Option<Term>) -> bool {
+    known >= Some(source) || is_mutant(Mutant::HaltUnlearned)
 }
 
 /// R12: a conflicting entry from before the last recovery was discarded by it, so its node rebuilds instead of halting.
-pub(super) fn was_discarded(entry: Term, recovered: Option<Recovered>, mutant: Option<Mutant>) -> bool {
-    recovered.is_some_and(|recovered| entry < recovered.term) && !is_mutant!(mutant, HaltOnRecovered)
+pub(super) fn was_discarded(entry: Term, recovered: Option<Recovered>) -> bool {
+    recovered.is_some_and(|recovered| entry < recovered.term) && !is_mutant(Mutant::HaltOnRecovered)
 }
 
 #[cfg(test)]
@@ -82,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_replica_keeps_entries_of_the_primarys_term_past_its_declared_end() {
-        let keep = |own: &[(u64, u64)], end| against_primary(&runs(own), Term(3), LogIndex(5), LogIndex(end), None);
+        let keep = |own: &[(u64, u64)], end| against_primary(&runs(own), Term(3), LogIndex(5), LogIndex(end));
         assert_eq!(keep(&[(1, 5)], 9), None, "a prefix");
         assert_eq!(keep(&[(1, 8)], 9), Some(LogIndex(5)), "a conflict");
         assert_eq!(keep(&[(1, 8)], 5), Some(LogIndex(5)), "an earlier term past the end");
@@ -91,7 +74,7 @@ mod tests {
 
     #[test]
     fn only_a_conflict_with_the_object_log_deletes_entries() {
-        let keep = |merge| against_object_log(&runs(&[(1, 9)]), LogIndex(2), merge, LogIndex(7), None);
+        let keep = |merge| against_object_log(&runs(&[(1, 9)]), LogIndex(2), merge, LogIndex(7));
         assert_eq!(keep(Merge { truncate_after: None, store_from: None }), None);
         assert_eq!(keep(Merge { truncate_after: Some(LogIndex(4)), store_from: Some(LogIndex(5)) }), Some(LogIndex(4)));
     }
@@ -99,7 +82,7 @@ mod tests {
     #[test]
     fn a_recovery_discards_only_earlier_terms_that_were_not_kept_or_uploaded() {
         let recovered = Recovered { term: Term(4), index: LogIndex(5) };
-        let keep = |own: &[(u64, u64)], uploaded| after_recovery(&runs(own), LogIndex(uploaded), recovered, None);
+        let keep = |own: &[(u64, u64)], uploaded| after_recovery(&runs(own), LogIndex(uploaded), recovered);
         assert_eq!(keep(&[(1, 9)], 3), Some(LogIndex(5)));
         assert_eq!(keep(&[(1, 9)], 7), Some(LogIndex(7)));
         assert_eq!(keep(&[(1, 5)], 3), None);

@@ -16,10 +16,10 @@ use futures::FutureExt;
 use netsy_api::etcdserverpb::{CompactionRequest, ResponseHeader};
 use netsy_api::fields::put_length;
 use netsy_api::ids::{NodeId, Revision, Term};
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_node::Reservation;
 use netsy_node::trace::{self, Span};
 use netsy_peer::{CallError, ForwardRequest, NoResponse, Outcome};
-use netsy_runtime::simulation::is_mutant;
 use prost::Message;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ fn is_idempotent(rpc: Rpc) -> bool {
 
 /// R8: a request whose outcome is unknown may have been executed, so only an idempotent one is forwarded again.
 fn may_forward_again(rpc: Rpc) -> bool {
-    is_idempotent(rpc) || is_mutant("ForwardAgain")
+    is_idempotent(rpc) || is_mutant(Mutant::ForwardAgain)
 }
 
 /// Whether `rpc` changes state other than keys, so that its response's revision does not show whether this node has
@@ -99,7 +99,7 @@ async fn forward_renewal(service: &Service, cx: &RequestContext, body: Bytes, pr
 
 /// R9: a confirmation must follow the renewal, so the replica checks the `offered` term again when the response arrives.
 fn still_confirms(service: &Service, offered: Term) -> bool {
-    service.node.confirmed_term() == Some(offered) || is_mutant("ForwardedRenewalUnchecked")
+    service.node.confirmed_term() == Some(offered) || is_mutant(Mutant::ForwardedRenewalUnchecked)
 }
 
 /// Clears `physical` in a compaction, so that the Primary responds once it commits. If it was set, also returns the

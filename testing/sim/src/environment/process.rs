@@ -61,9 +61,9 @@ impl Process {
         Arc::new_cyclic(|this| Self { this: this.clone(), world: world.clone(), machine, state: Mutex::default() })
     }
 
-    /// Runs `work` with this process's clocks and randomness.
+    /// Runs `work` with this process's clocks and randomness, and under the run's mutant.
     pub(crate) fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        simulation::enter(self.clone(), work)
+        netsy_mutants::with_mutant(self.world.mutant, || simulation::enter(self.clone(), work))
     }
 
     /// Runs `future` in this process. Returns `None` if the process ends first. Dropping the result cancels it.
@@ -230,10 +230,6 @@ impl Simulator for Process {
 
     fn has_small_limits(&self) -> bool {
         self.world.scenario.upkeep.small_limits
-    }
-
-    fn mutant(&self) -> Option<&'static str> {
-        self.world.mutant
     }
 
     fn observe(&self, fact: Box<dyn Any>) {

@@ -1,8 +1,8 @@
 //! The cluster makes progress although the node that an election would pick first cannot lead (R33).
 
 use super::{FOR_GOOD, catches, crash, put, scenario};
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_sim::scenario::{Fault, Scenario, Weather};
 use netsy_sim::script::{Cluster, PRIMARY};
 

@@ -2,7 +2,7 @@
 
 use super::{A_WHILE, catches, overwrite_and_compact, put, scenario};
 use netsy_history::Request;
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_runtime::simulation::Point;
 use netsy_sim::script::PRIMARY;
 

@@ -1,7 +1,7 @@
 //! The log thread runs ahead of a change of the Primary, or behind it.
 
 use super::{A_WHILE, FOR_GOOD, catches, crash, passes, put, scenario};
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_protocol::status::Role;
 use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::Fault;

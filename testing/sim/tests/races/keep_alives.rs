@@ -4,7 +4,7 @@
 
 use super::{A_WHILE, catches, scenario};
 use netsy_history::{Request, Response};
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::Fault;
 use netsy_sim::script::PRIMARY;

@@ -12,7 +12,7 @@ mod snapshots;
 
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_history::Request;
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 use netsy_sim::script::{Cluster, run};
 

@@ -1,8 +1,8 @@
 //! A move to another bucket, step by step (R31).
 
 use super::{FOR_GOOD, catches, passes, scenario};
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::{DiskFate, Fault, Loss, Scenario};
 use netsy_sim::script::{Cluster, PRIMARY};

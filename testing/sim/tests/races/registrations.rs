@@ -1,8 +1,8 @@
 //! A process starts just after the bucket has lost registrations (R23, R27).
 
 use super::{A_WHILE, FOR_GOOD, catches, crash, put, scenario};
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::{Fault, Scenario};
 use netsy_sim::script::PRIMARY;

@@ -1,8 +1,8 @@
 //! A removal takes the member's vote before it commits the tombstone (R26).
 
 use super::{FOR_GOOD, catches, passes, scenario};
+use netsy_mutants::Mutant;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::mutant::Mutant;
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 use netsy_sim::script::{Cluster, PRIMARY};
 

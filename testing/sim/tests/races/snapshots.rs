@@ -3,7 +3,7 @@
 use super::{A_WHILE, FOR_GOOD, catches, overwrite_and_compact, put, scenario};
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use netsy_history::Request;
-use netsy_protocol::mutant::Mutant;
+use netsy_mutants::Mutant;
 use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::{Fault, Scenario};
 use netsy_sim::script::Cluster;

@@ -2,15 +2,15 @@
 
 use crate::rules::bench::{Bench, holds, manifest, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::command::Command;
 use netsy_protocol::event::Event;
 use netsy_protocol::message::{Append, ToPrimary, ToReplica};
-use netsy_protocol::mutant::Mutant;
 
 /// A replica with a stalled disk, whose log ends at `end`, gets the committed entries 11 to 13 of term 5.
-fn stalled_replica(end: u64, mutant: Option<Mutant>) -> Bench {
+fn stalled_replica(end: u64) -> Bench {
     let log = [(1, end)];
-    let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &log, 10, mutant);
+    let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &log, 10);
     bench.hold_disk = true;
     let followed = bench.seen.iter().find_map(|c| match c {
         Command::Follow { stream, .. } => Some(*stream),
@@ -32,7 +32,7 @@ fn acknowledged(bench: &Bench) -> Option<u64> {
 
 #[test]
 fn a_replica_applies_committed_entries_before_it_acknowledges_them() {
-    let mut bench = stalled_replica(10, None);
+    let mut bench = stalled_replica(10);
     assert_eq!((bench.applied(), acknowledged(&bench)), (13, Some(10)));
     bench.sync();
     assert_eq!(acknowledged(&bench), Some(13));
@@ -41,8 +41,8 @@ fn a_replica_applies_committed_entries_before_it_acknowledges_them() {
 #[test]
 fn nothing_is_applied_while_the_database_has_other_entries_in_its_place() {
     // A commit that is still queued would mark the stale entries 11 and 12 as applied.
-    holds(Mutant::AppliesBeforeTruncation, |mutant| {
-        let mut bench = stalled_replica(12, mutant);
+    holds(Mutant::AppliesBeforeTruncation, || {
+        let mut bench = stalled_replica(12);
         let early = bench.applied();
         bench.sync();
         assert_eq!(bench.applied(), 13);
@@ -53,8 +53,8 @@ fn nothing_is_applied_while_the_database_has_other_entries_in_its_place() {
 #[test]
 fn the_last_primary_stores_its_log_before_it_empties_the_voters() {
     // It may resume the cluster without the bucket, which alone would have entry 11.
-    holds(Mutant::LastPrimaryKeepsBacklog, |mutant| {
-        let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, mutant);
+    holds(Mutant::LastPrimaryKeepsBacklog, || {
+        let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10);
         bench.advance(5_000);
         bench.hold_disk = true;
         assert!(bench.append(11));

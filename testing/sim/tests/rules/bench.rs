@@ -1,6 +1,7 @@
 //! A test bench that drives a single engine, shared by the scripted schedules.
 
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Term};
+use netsy_mutants::{Mutant, with_mutant};
 use netsy_protocol::boot::Boot;
 use netsy_protocol::command::{BucketCall, Command, LocalOp, Note};
 use netsy_protocol::config::{RegisteredNode, Settings, Start, Stored};
@@ -9,7 +10,6 @@ use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{BucketResult, CallId, ChunkMeta, ClusterState, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::manifest::{ElectorLock, Manifest, ProcessId};
 use netsy_protocol::message::{Hello, Message, PeerMessage, Receipt, ToPrimary, ToReplica, Welcome};
-use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
 use netsy_protocol::reconcile::{Run, Runs};
 use netsy_protocol::witness::WitnessMessage;
@@ -112,20 +112,19 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    pub(crate) fn new(manifest: Manifest, stored: &[(u64, u64)], visible: u64, mutant: Option<Mutant>) -> Self {
-        Self::with(manifest, stored, visible, mutant, |_| {})
+    pub(crate) fn new(manifest: Manifest, stored: &[(u64, u64)], visible: u64) -> Self {
+        Self::with(manifest, stored, visible, |_| {})
     }
 
     pub(crate) fn with(
         manifest: Manifest,
         stored: &[(u64, u64)],
         visible: u64,
-        mutant: Option<Mutant>,
         adjust: impl FnOnce(&mut Bench),
     ) -> Self {
         let uploaded = stored.last().map_or(0, |(_, i)| *i);
         let mut bench = Self {
-            engine: Engine::boot(1_000, Boot { mutant, ..start(stored, visible).into() }),
+            engine: Engine::boot(1_000, start(stored, visible).into()),
             now: 1_000,
             manifest,
             elections: Elections::Bucket,
@@ -161,8 +160,8 @@ impl Bench {
     }
 
     /// Replaces the engine with one whose database holds `delegation`.
-    pub(crate) fn boot_with(&mut self, start: Start, delegation: DelegationRecord, mutant: Option<Mutant>) {
-        self.engine = Engine::boot(self.now, Boot { delegation, mutant, ..start.into() });
+    pub(crate) fn boot_with(&mut self, start: Start, delegation: DelegationRecord) {
+        self.engine = Engine::boot(self.now, Boot { delegation, ..start.into() });
     }
 
     pub(crate) fn handle(&mut self, event: Event) {
@@ -405,8 +404,8 @@ impl Bench {
 }
 
 /// n0 is Primary of term 5 with voters n0, n1, n2, all caught up.
-pub(crate) fn primary(mutant: Option<Mutant>) -> Bench {
-    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
+pub(crate) fn primary() -> Bench {
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10);
     assert!(bench.leads());
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.follow(2, 2, &[(1, 10)], 10);
@@ -414,15 +413,8 @@ pub(crate) fn primary(mutant: Option<Mutant>) -> Bench {
 }
 
 /// n0 follows n1, the Primary of term 5.
-pub(crate) fn replica(
-    mutant: Option<Mutant>,
-    log: &[(u64, u64)],
-    visible: u64,
-    common: u64,
-    end: Run,
-    commit: u64,
-) -> (Bench, StreamId) {
-    let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), log, visible, mutant);
+pub(crate) fn replica(log: &[(u64, u64)], visible: u64, common: u64, end: Run, commit: u64) -> (Bench, StreamId) {
+    let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), log, visible);
     let stream = bench.seen.iter().find_map(|c| match c {
         Command::Follow { stream, .. } => Some(*stream),
         _ => None,
@@ -445,18 +437,17 @@ pub(crate) fn welcome(stream: StreamId, common: u64, end: Run, commit: u64) -> E
 }
 
 /// Asserts that the rule holds in the real engine and fails with the mutant.
-pub(crate) fn holds(mutant: Mutant, rule: impl Fn(Option<Mutant>) -> bool) {
-    assert!(rule(None), "the rule does not hold");
-    assert!(!rule(Some(mutant)), "{mutant:?} is not caught");
+pub(crate) fn holds(mutant: Mutant, rule: impl Fn() -> bool) {
+    assert!(rule(), "the rule does not hold");
+    assert!(!with_mutant(Some(mutant), &rule), "{mutant:?} is not caught");
 }
 
 /// n0 is the Elector and loses n1, the Primary of term 5. The other nodes promise, with the given log ends.
-pub(crate) fn election(mutant: Option<Mutant>, quorum: i32, own: &[(u64, u64)], promises: &[(u8, Run)]) -> Bench {
-    election_with(mutant, quorum, own, promises, |_| {})
+pub(crate) fn election(quorum: i32, own: &[(u64, u64)], promises: &[(u8, Run)]) -> Bench {
+    election_with(quorum, own, promises, |_| {})
 }
 
 pub(crate) fn election_with(
-    mutant: Option<Mutant>,
     quorum: i32,
     own: &[(u64, u64)],
     promises: &[(u8, Run)],
@@ -464,7 +455,7 @@ pub(crate) fn election_with(
 ) -> Bench {
     let mut manifest = manifest(5, 1, &[0, 1, 2, 3], quorum);
     adjust(&mut manifest);
-    let mut bench = Bench::with(manifest, own, 5, mutant, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest, own, 5, |bench| bench.elector = true);
     assert!(bench.engine.status(bench.now).is_elector);
     bench.handle(Event::PeerDown(node(1)));
     let sent = |bench: &Bench, want: fn(&Message) -> Option<u64>| {

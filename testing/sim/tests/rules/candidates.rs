@@ -4,15 +4,15 @@ use crate::rules::bench::{Bench, holds, manifest, node, process, run};
 use crate::rules::stops::report;
 use crate::rules::transfers::requests_transfer;
 use netsy_api::ids::{LogIndex, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::message::{Message, NodeReport, PeerMessage, TransferReason};
-use netsy_protocol::mutant::Mutant;
 
 #[test]
 fn a_primary_elect_that_cannot_upload_its_tail_requests_an_election() {
-    holds(Mutant::StalledTakeoverKept, |mutant| {
-        let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
+    holds(Mutant::StalledTakeoverKept, || {
+        let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, |bench| {
             bench.hold_uploads = true;
             bench.log_end.last_index = LogIndex(8);
         });
@@ -27,7 +27,7 @@ fn a_primary_elect_that_cannot_upload_its_tail_requests_an_election() {
 #[test]
 fn a_primary_elect_that_cannot_upload_its_seal_requests_an_election() {
     let requests = |failures| {
-        let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| {
+        let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, |bench| {
             bench.seal_results = vec![BucketResult::Unknown; failures];
         });
         bench.advance(15_000);
@@ -39,7 +39,7 @@ fn a_primary_elect_that_cannot_upload_its_seal_requests_an_election() {
 
 #[test]
 fn a_write_that_waits_for_a_slow_upload_causes_a_request_only_once_the_upload_fails() {
-    let mut bench = Bench::new(manifest(5, 0, &[0], 0), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[0], 0), &[(1, 10)], 10);
     bench.advance(5_000);
     bench.hold_uploads = true;
     assert!(bench.append(11));
@@ -81,8 +81,8 @@ fn replace(bench: &mut Bench, failing: u8) {
 
 #[test]
 fn two_nodes_that_cannot_upload_do_not_take_turns() {
-    holds(Mutant::FailedUploaderForgotten, |mutant| {
-        let mut bench = Bench::with(manifest(5, 1, &[1, 2, 3], 0), &[(1, 10)], 10, mutant, |b| b.elector = true);
+    holds(Mutant::FailedUploaderForgotten, || {
+        let mut bench = Bench::with(manifest(5, 1, &[1, 2, 3], 0), &[(1, 10)], 10, |b| b.elector = true);
         replace(&mut bench, 1);
         assert_eq!(bench.manifest.primary, process(2));
         replace(&mut bench, 2);
@@ -92,8 +92,8 @@ fn two_nodes_that_cannot_upload_do_not_take_turns() {
 
 #[test]
 fn a_learner_that_was_elected_takes_no_vote_and_transfers_leadership() {
-    holds(Mutant::LearnerKeepsLeadership, |mutant| {
-        let mut bench = Bench::with(manifest(5, 0, &[1], 0), &[(1, 10)], 10, mutant, |bench| bench.elector = true);
+    holds(Mutant::LearnerKeepsLeadership, || {
+        let mut bench = Bench::with(manifest(5, 0, &[1], 0), &[(1, 10)], 10, |bench| bench.elector = true);
         bench.handle(Event::HoldLearner { node: node(0), held: true });
         bench.advance(5_000);
         assert!(bench.leads());

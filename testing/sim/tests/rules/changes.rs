@@ -2,16 +2,16 @@
 
 use crate::rules::bench::{Bench, holds, manifest, primary, process, runs};
 use netsy_api::ids::{Incarnation, LogIndex, Session, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::message::{Hello, Receipt, ToPrimary};
-use netsy_protocol::mutant::Mutant;
 
 #[test]
 fn contents_of_the_manifest_never_repeat() {
     // The ABA problem: changing a setting and back must not recreate an old version, which a delayed swap could match.
-    holds(Mutant::AbaEtag, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::AbaEtag, || {
+        let mut bench = primary();
         let mut nonces = vec![];
         for quorum in [1, -1, 1, -1] {
             bench.handle(Event::SetCluster { quorum: Some(quorum), copies_min: None });
@@ -27,8 +27,8 @@ fn contents_of_the_manifest_never_repeat() {
 #[test]
 fn reading_the_old_manifest_does_not_mean_that_a_swap_failed() {
     // The swap may still take effect after a read shows the old manifest, so the change stays joint and repeats it.
-    holds(Mutant::OldManifestMeansFailed, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::OldManifestMeansFailed, || {
+        let mut bench = primary();
         bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
@@ -45,8 +45,8 @@ fn reading_the_old_manifest_does_not_mean_that_a_swap_failed() {
 fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
     // R10 (1), (2): before a swap to `quorum` 2, an entry on two of three voters must reach the third or the bucket.
     for mutant in [Mutant::ChangeSkipsCatchUp, Mutant::QuorumChangeUnchecked] {
-        holds(mutant, |mutant| {
-            let mut bench = primary(mutant);
+        holds(mutant, || {
+            let mut bench = primary();
             bench.hold_uploads = true;
             bench.append(11);
             bench.receipt(1, 1, 11);
@@ -57,8 +57,8 @@ fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
             early == 0 && bench.swaps.len() == 1
         });
     }
-    holds(Mutant::NoJoint, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::NoJoint, || {
+        let mut bench = primary();
         bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.hold_uploads = true;
@@ -72,8 +72,8 @@ fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
 #[test]
 fn no_change_starts_before_the_tail_is_uploaded() {
     // The tail may be committed without the new Primary knowing it. New voters could elect a Primary that lacks it.
-    holds(Mutant::ChangeBeforeReady, |mutant| {
-        let mut bench = Bench::with(manifest(5, 0, &[1, 2], -1), &[(1, 10)], 5, mutant, |bench| {
+    holds(Mutant::ChangeBeforeReady, || {
+        let mut bench = Bench::with(manifest(5, 0, &[1, 2], -1), &[(1, 10)], 5, |bench| {
             bench.hold_uploads = true;
             bench.log_end.last_index = LogIndex(8);
         });
@@ -85,8 +85,8 @@ fn no_change_starts_before_the_tail_is_uploaded() {
 #[test]
 fn a_static_quorum_limits_the_number_of_voters() {
     // With `quorum` 1, at most three nodes vote. Otherwise an election would need more than two promises.
-    holds(Mutant::StaticQuorumUnbounded, |mutant| {
-        let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], 1), &[(1, 10)], 10, mutant);
+    holds(Mutant::StaticQuorumUnbounded, || {
+        let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], 1), &[(1, 10)], 10);
         for n in [1, 2, 3] {
             bench.follow(n, u64::from(n), &[(1, 10)], 10);
         }
@@ -97,7 +97,7 @@ fn a_static_quorum_limits_the_number_of_voters() {
 
 #[test]
 fn voters_are_not_removed_after_the_primary_was_suspended() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.advance(300);
     // All machines were suspended for an hour, and this one resumes first.
     bench.now += 3_600_000;
@@ -109,7 +109,7 @@ fn voters_are_not_removed_after_the_primary_was_suspended() {
 
 #[test]
 fn voters_are_not_removed_after_a_slow_takeover() {
-    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, None, |bench| {
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 5, |bench| {
         bench.hold_uploads = true;
         bench.log_end.last_index = LogIndex(8);
     });
@@ -127,7 +127,7 @@ fn voters_are_not_removed_after_a_slow_takeover() {
 fn a_new_node_replaces_a_dead_sole_voter_instead_of_joining_it() {
     // Replacement machines have new names. If both nodes were voters, losing the second too would halt the cluster,
     // although every acknowledged write is in the bucket.
-    let mut bench = Bench::new(manifest(5, 0, &[1], -1), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[1], -1), &[(1, 10)], 10);
     bench.advance(5_000);
     assert!(bench.leads());
     assert_eq!(bench.manifest.voters, [process(0).voter()]);
@@ -143,7 +143,7 @@ fn switching_to_majority_keeps_disconnected_voters() {
     // A sole voter would acknowledge from its own disk, so losing one node of three would lose writes.
     let mut before = manifest(5, 0, &[0, 1, 2], 0);
     before.copies_min = 1;
-    let mut bench = Bench::new(before, &[(1, 10)], 10, None);
+    let mut bench = Bench::new(before, &[(1, 10)], 10);
     bench.advance(5_000);
     assert!(bench.leads());
     bench.handle(Event::SetCluster { quorum: Some(-1), copies_min: None });
@@ -154,7 +154,7 @@ fn switching_to_majority_keeps_disconnected_voters() {
 
 #[test]
 fn two_processes_with_one_node_id_cause_few_manifest_writes() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     let twin = ProcessId { incarnation: Incarnation(77), session: Session(77), ..process(1) };
     let before = bench.swaps.len();
     for stream in 10..50 {

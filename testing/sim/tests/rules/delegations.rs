@@ -2,14 +2,13 @@
 
 use crate::rules::bench::{Bench, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
-use netsy_protocol::boot::Boot;
+use netsy_mutants::Mutant;
 use netsy_protocol::command::{BucketCall, Command, Note, Report};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::message::{Message, NodeReport, PeerMessage, PrimaryHeartbeat, ToReplica};
-use netsy_protocol::mutant::Mutant;
 
 pub(super) const LOG: &[(u64, u64)] = &[(1, 10)];
 
@@ -63,13 +62,13 @@ impl Bench {
 }
 
 /// The Elector has chosen n0 for term 4, in a cluster whose voters elect.
-fn chosen(mutant: Option<Mutant>) -> Bench {
-    Bench::with(manifest(4, 0, &[0, 1, 2], -1), LOG, 10, mutant, |bench| bench.elections = Elections::Voters)
+fn chosen() -> Bench {
+    Bench::with(manifest(4, 0, &[0, 1, 2], -1), LOG, 10, |bench| bench.elections = Elections::Voters)
 }
 
 /// n0 has revoked, and serves with both replicas.
-pub(super) fn revoked(mutant: Option<Mutant>) -> Bench {
-    let mut bench = chosen(mutant);
+pub(super) fn revoked() -> Bench {
+    let mut bench = chosen();
     bench.record_stored(1, 1);
     bench.follow(1, 1, LOG, 10);
     bench.follow(2, 2, LOG, 10);
@@ -77,8 +76,8 @@ pub(super) fn revoked(mutant: Option<Mutant>) -> Bench {
 }
 
 /// n0 has committed entry 11 and delegated, in its second record.
-pub(super) fn delegated(mutant: Option<Mutant>) -> Bench {
-    let mut bench = revoked(mutant);
+pub(super) fn delegated() -> Bench {
+    let mut bench = revoked();
     assert!(bench.append(11));
     bench.receipt(1, 1, 11);
     bench.advance(50);
@@ -87,16 +86,16 @@ pub(super) fn delegated(mutant: Option<Mutant>) -> Bench {
 }
 
 /// n0 is a voter that holds the delegation of n1, the Primary of term 4.
-pub(super) fn voter(mutant: Option<Mutant>, voters: &[u8]) -> Bench {
-    Bench::with(manifest(4, 1, voters, -1), LOG, 8, mutant, |bench| {
+pub(super) fn voter(voters: &[u8]) -> Bench {
+    Bench::with(manifest(4, 1, voters, -1), LOG, 8, |bench| {
         bench.elections = Elections::Voters;
-        bench.boot_with(start(LOG, 8), delegation(1, voters), mutant);
+        bench.boot_with(start(LOG, 8), delegation(1, voters));
     })
 }
 
 /// n0 and n2 have lost n1 during an outage, and elected n0 for term 5. Its no-op is entry 11.
-fn elected(mutant: Option<Mutant>) -> Bench {
-    let mut bench = voter(mutant, &[0, 1, 2]);
+fn elected() -> Bench {
+    let mut bench = voter(&[0, 1, 2]);
     bench.bucket_down = true;
     bench.handle(Event::PeerDown(node(1)));
     let (record, incarnation) = (delegation(1, &[0, 1, 2]), process(2).incarnation);
@@ -124,8 +123,8 @@ fn elected(mutant: Option<Mutant>) -> Bench {
 }
 
 /// Like [`elected`], but n0 serves, and the bucket is back with the manifest of term 4.
-fn serving_when_the_bucket_returns(mutant: Option<Mutant>) -> Bench {
-    let mut bench = elected(mutant);
+fn serving_when_the_bucket_returns() -> Bench {
+    let mut bench = elected();
     bench.receipt(2, 1, 11);
     assert!(bench.leads());
     (bench.manifest.term, bench.bucket_down) = (Term(4), false);
@@ -135,8 +134,8 @@ fn serving_when_the_bucket_returns(mutant: Option<Mutant>) -> Bench {
 #[test]
 fn a_primary_that_the_elector_chose_serves_only_after_its_revocation() {
     for mutant in [Mutant::BucketElectionSkipsRevoke, Mutant::RevokesOneLess] {
-        holds(mutant, |mutant| {
-            let mut bench = chosen(mutant);
+        holds(mutant, || {
+            let mut bench = chosen();
             let waited = !bench.leads();
             bench.record_stored(1, 1);
             waited && bench.leads()
@@ -147,7 +146,7 @@ fn a_primary_that_the_elector_chose_serves_only_after_its_revocation() {
 #[test]
 fn a_delegation_to_other_voters_makes_a_node_read_the_manifest_once() {
     for (voters, reads) in [(&[1, 2, 0][..], 1), (&[1, 2], 0)] {
-        let mut bench = voter(None, &[1, 2]);
+        let mut bench = voter(&[1, 2]);
         bench.advance(100);
         bench.seen.clear();
 
@@ -164,8 +163,8 @@ fn a_delegation_to_other_voters_makes_a_node_read_the_manifest_once() {
 
 #[test]
 fn a_delegation_needs_an_entry_of_its_term() {
-    holds(Mutant::DelegatesWithoutEntry, |mutant| {
-        let mut bench = revoked(mutant);
+    holds(Mutant::DelegatesWithoutEntry, || {
+        let mut bench = revoked();
         bench.advance(200);
         !bench.is_delegated() && bench.engine.needs_entry()
     });
@@ -173,8 +172,8 @@ fn a_delegation_needs_an_entry_of_its_term() {
 
 #[test]
 fn a_delegation_waits_until_a_quorum_holds_what_may_have_been_uploaded() {
-    holds(Mutant::DelegatesBeforeQuorum, |mutant| {
-        let mut bench = revoked(mutant);
+    holds(Mutant::DelegatesBeforeQuorum, || {
+        let mut bench = revoked();
         assert!(bench.append(11));
         bench.advance(200);
         let waited = !bench.is_delegated();
@@ -186,8 +185,8 @@ fn a_delegation_waits_until_a_quorum_holds_what_may_have_been_uploaded() {
 
 #[test]
 fn there_is_no_delegation_while_a_swap_may_still_change_the_voters() {
-    holds(Mutant::DelegatesDuringChange, |mutant| {
-        let mut bench = revoked(mutant);
+    holds(Mutant::DelegatesDuringChange, || {
+        let mut bench = revoked();
         bench.hold_reads = true;
         bench.swap = Some(BucketResult::Unknown);
         bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
@@ -201,8 +200,8 @@ fn there_is_no_delegation_while_a_swap_may_still_change_the_voters() {
 
 #[test]
 fn a_primary_that_has_delegated_uploads_only_committed_entries() {
-    holds(Mutant::UploadsUncommitted, |mutant| {
-        let mut bench = delegated(mutant);
+    holds(Mutant::UploadsUncommitted, || {
+        let mut bench = delegated();
         assert!(bench.append(12));
         bench.engine.upload_limit() == LogIndex(11)
     });
@@ -210,8 +209,8 @@ fn a_primary_that_has_delegated_uploads_only_committed_entries() {
 
 #[test]
 fn the_manifest_confirms_no_read_while_elections_are_delegated() {
-    holds(Mutant::ManifestConfirmsReads, |mutant| {
-        let mut bench = delegated(mutant);
+    holds(Mutant::ManifestConfirmsReads, || {
+        let mut bench = delegated();
         bench.read();
         bench.advance(500);
         bench.served() == 0
@@ -220,8 +219,8 @@ fn the_manifest_confirms_no_read_while_elections_are_delegated() {
 
 #[test]
 fn the_quorum_changes_only_after_a_revocation() {
-    holds(Mutant::ChangesWhileDelegated, |mutant| {
-        let mut bench = delegated(mutant);
+    holds(Mutant::ChangesWhileDelegated, || {
+        let mut bench = delegated();
         bench.receipt(2, 2, 11);
         bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
         bench.advance(200);
@@ -233,7 +232,7 @@ fn the_quorum_changes_only_after_a_revocation() {
 
 #[test]
 fn nothing_is_revoked_during_an_outage() {
-    let mut bench = delegated(None);
+    let mut bench = delegated();
     // Long enough that the bucket's last response is too old to start a revocation.
     bench.advance(400);
     bench.bucket_down = true;
@@ -244,9 +243,9 @@ fn nothing_is_revoked_during_an_outage() {
 
 #[test]
 fn a_voter_that_promised_a_later_term_does_not_acknowledge_a_revocation() {
-    holds(Mutant::RevokeIgnoresPromise, |mutant| {
+    holds(Mutant::RevokeIgnoresPromise, || {
         let acknowledges = |has_promised: bool| {
-            let mut bench = voter(mutant, &[0, 1, 2]);
+            let mut bench = voter(&[0, 1, 2]);
             assert!(!has_promised || bench.promises(2, 1));
             let sent = bench.delegate(1, DelegationMessage::Store(revocation(2)));
             sent.iter().any(|message| matches!(message, DelegationMessage::Stored { .. }))
@@ -257,7 +256,7 @@ fn a_voter_that_promised_a_later_term_does_not_acknowledge_a_revocation() {
 
 #[test]
 fn a_revocation_is_acknowledged_only_once_it_is_durable() {
-    let mut bench = voter(None, &[0, 1, 2]);
+    let mut bench = voter(&[0, 1, 2]);
     bench.delegation_messages();
     bench.hold_disk = true;
     assert_eq!(bench.delegate(1, DelegationMessage::Store(revocation(2))), []);
@@ -269,8 +268,8 @@ fn a_revocation_is_acknowledged_only_once_it_is_durable() {
 #[test]
 fn a_voter_that_stored_a_revocation_promises_nothing_under_the_earlier_delegation() {
     for mutant in [Mutant::ElectionIgnoresRevoked, Mutant::RevocationForgotten] {
-        holds(mutant, |mutant| {
-            let mut bench = voter(mutant, &[0, 1, 2]);
+        holds(mutant, || {
+            let mut bench = voter(&[0, 1, 2]);
             bench.delegate(1, DelegationMessage::Store(revocation(2)));
             !bench.promises(2, 1)
         });
@@ -281,8 +280,8 @@ fn a_voter_that_stored_a_revocation_promises_nothing_under_the_earlier_delegatio
 #[test]
 fn a_later_delegation_does_not_revive_an_election_of_its_own_term_or_an_earlier_one() {
     for term in [Term(5), Term(6)] {
-        holds(Mutant::DelegationRevivesElection, |mutant| {
-            let mut bench = voter(mutant, &[0, 1, 2]);
+        holds(Mutant::DelegationRevivesElection, || {
+            let mut bench = voter(&[0, 1, 2]);
             bench.delegate(1, DelegationMessage::Store(DelegationRecord { term, ..delegation(2, &[0, 1, 2]) }));
             !bench.promises(2, 1)
         });
@@ -291,16 +290,16 @@ fn a_later_delegation_does_not_revive_an_election_of_its_own_term_or_an_earlier_
 
 #[test]
 fn a_term_is_promised_to_one_election_by_the_voters() {
-    holds(Mutant::PromiseShared, |mutant| {
-        let mut bench = voter(mutant, &[0, 1, 2]);
+    holds(Mutant::PromiseShared, || {
+        let mut bench = voter(&[0, 1, 2]);
         bench.promises(2, 1) && bench.promises(2, 1) && !bench.promises(1, 2)
     });
 }
 
 #[test]
 fn one_of_two_voters_cannot_elect_without_the_bucket() {
-    holds(Mutant::VotersElectWithQe, |mutant| {
-        let mut bench = voter(mutant, &[0, 1]);
+    holds(Mutant::VotersElectWithQe, || {
+        let mut bench = voter(&[0, 1]);
         bench.bucket_down = true;
         bench.handle(Event::PeerDown(node(1)));
         bench.advance(2_000);
@@ -310,10 +309,10 @@ fn one_of_two_voters_cannot_elect_without_the_bucket() {
 
 #[test]
 fn the_elector_breaks_the_tie_in_a_term_that_the_voters_never_use() {
-    holds(Mutant::ElectorSharesTerms, |mutant| {
-        let mut bench = Bench::with(manifest(4, 1, &[0, 1], -1), LOG, 8, mutant, |bench| {
+    holds(Mutant::ElectorSharesTerms, || {
+        let mut bench = Bench::with(manifest(4, 1, &[0, 1], -1), LOG, 8, |bench| {
             (bench.elections, bench.elector) = (Elections::Voters, true);
-            bench.boot_with(start(LOG, 8), delegation(1, &[0, 1]), mutant);
+            bench.boot_with(start(LOG, 8), delegation(1, &[0, 1]));
         });
         bench.handle(Event::PeerDown(node(1)));
         bench.advance(200);
@@ -323,8 +322,8 @@ fn the_elector_breaks_the_tie_in_a_term_that_the_voters_never_use() {
 
 #[test]
 fn inherited_entries_commit_only_with_the_no_op() {
-    holds(Mutant::CountsEarlierTerms, |mutant| {
-        let mut bench = elected(mutant);
+    holds(Mutant::CountsEarlierTerms, || {
+        let mut bench = elected();
         bench.receipt(2, 1, 10);
         let waited = bench.engine.committed() == LogIndex(8) && !bench.leads();
         bench.receipt(2, 1, 11);
@@ -334,7 +333,7 @@ fn inherited_entries_commit_only_with_the_no_op() {
 
 #[test]
 fn the_term_is_announced_and_sealed_before_anything_is_uploaded() {
-    let mut bench = serving_when_the_bucket_returns(None);
+    let mut bench = serving_when_the_bucket_returns();
     assert!(!bench.engine.may_start_chunk(Term(5)) && bench.seals.is_empty());
     bench.advance(600);
     assert_eq!((bench.manifest.term, &bench.manifest.primary), (Term(5), &process(0)));
@@ -345,8 +344,8 @@ fn the_term_is_announced_and_sealed_before_anything_is_uploaded() {
 
 #[test]
 fn a_primary_that_lacks_part_of_the_object_log_leaves_the_election_to_the_elector() {
-    holds(Mutant::LackingPrimaryLeads, |mutant| {
-        let mut bench = serving_when_the_bucket_returns(mutant);
+    holds(Mutant::LackingPrimaryLeads, || {
+        let mut bench = serving_when_the_bucket_returns();
         let chunks = vec![ChunkMeta { seq: ChunkSeq(3), term: Term(4), last_index: LogIndex(11) }];
         bench.pieces = vec![LogPiece::Chunks { chunks, prev: run(1, 10), runs: vec![run(4, 11)] }];
         bench.advance(600);
@@ -356,11 +355,11 @@ fn a_primary_that_lacks_part_of_the_object_log_leaves_the_election_to_the_electo
 
 #[test]
 fn an_old_copy_of_the_bucket_stops_uploads_but_not_service() {
-    let mut bench = Bench::with(manifest(2, 1, &[0], -1), LOG, 10, None, |bench| {
+    let mut bench = Bench::with(manifest(2, 1, &[0], -1), LOG, 10, |bench| {
         (bench.elections, bench.manifest.config_version) = (Elections::Voters, 9);
         let mut record = delegation(1, &[0]);
         record.delegation.iter_mut().for_each(|delegation| delegation.copies_min = 1);
-        bench.boot_with(start(LOG, 10), record, None);
+        bench.boot_with(start(LOG, 10), record);
     });
     bench.advance(2_000);
     let writes = |command: &Command| {
@@ -371,8 +370,8 @@ fn an_old_copy_of_the_bucket_stops_uploads_but_not_service() {
 
 #[test]
 fn a_survivor_of_a_recovery_cannot_help_the_lost_voters_elect() {
-    holds(Mutant::RecoveryKeepsEpoch, |mutant| {
-        let mut bench = voter(mutant, &[0, 1, 2]);
+    holds(Mutant::RecoveryKeepsEpoch, || {
+        let mut bench = voter(&[0, 1, 2]);
         bench.handle(Event::Recover { lost: vec![node(1), node(2)] });
         assert_eq!(bench.election_terms().len(), 1);
         bench.seen.clear();
@@ -386,8 +385,8 @@ fn a_survivor_of_a_recovery_cannot_help_the_lost_voters_elect() {
 const NEXT_EPOCH: Term = Term(1 << 32);
 
 /// n0 is the Primary, the Elector and the only voter.
-fn sole_voter(mutant: Option<Mutant>, copies_min: usize) -> Bench {
-    Bench::with(Manifest { copies_min, ..manifest(4, 0, &[0], -1) }, LOG, 10, mutant, |bench| {
+fn sole_voter(copies_min: usize) -> Bench {
+    Bench::with(Manifest { copies_min, ..manifest(4, 0, &[0], -1) }, LOG, 10, |bench| {
         (bench.elections, bench.elector) = (Elections::Voters, true);
     })
 }
@@ -413,13 +412,13 @@ fn elections_for_learner(mut bench: Bench) -> Vec<Term> {
 
 #[test]
 fn one_election_reaches_the_promise_that_an_abandoned_recovery_left_on_a_learner() {
-    holds(Mutant::LearnerPromiseIgnored, |mutant| elections_for_learner(sole_voter(mutant, 2)) == [NEXT_EPOCH]);
+    holds(Mutant::LearnerPromiseIgnored, || elections_for_learner(sole_voter(2)) == [NEXT_EPOCH]);
 }
 
 #[test]
 fn a_promise_of_the_next_epoch_overrides_a_delegation_only_while_the_bucket_responds() {
     for (bucket_down, expected) in [(false, vec![NEXT_EPOCH]), (true, vec![])] {
-        let mut bench = sole_voter(None, 1);
+        let mut bench = sole_voter(1);
         assert!(bench.append(11));
         bench.advance(100);
         assert!(bench.is_delegated());
@@ -431,7 +430,7 @@ fn a_promise_of_the_next_epoch_overrides_a_delegation_only_while_the_bucket_resp
 #[test]
 fn a_primary_that_hears_of_the_next_epoch_in_an_outage_serves_until_the_bucket_returns() {
     for (outage, read_only) in [0, 1_000, 6_000].into_iter().flat_map(|outage| [(outage, false), (outage, true)]) {
-        let mut bench = sole_voter(None, 1);
+        let mut bench = sole_voter(1);
         assert!(bench.append(11));
         bench.advance(100);
         (bench.bucket_down, bench.read_only) = (!read_only, read_only);
@@ -448,7 +447,7 @@ fn a_primary_that_hears_of_the_next_epoch_in_an_outage_serves_until_the_bucket_r
 
 #[test]
 fn a_primary_that_delegates_after_hearing_of_the_next_epoch_starts_no_election_by_the_voters() {
-    let mut bench = sole_voter(None, 1);
+    let mut bench = sole_voter(1);
     assert!(!bench.is_delegated());
     bench.bucket_down = true;
     bench.message(3, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
@@ -462,7 +461,7 @@ fn a_primary_that_delegates_after_hearing_of_the_next_epoch_starts_no_election_b
 /// Its heartbeats would otherwise keep the replicas, which promised nothing, from ever electing.
 #[test]
 fn a_primary_that_alone_promised_in_a_failed_election_steps_down() {
-    let mut bench = delegated(None);
+    let mut bench = delegated();
     let stays_after = |bench: &mut Bench, millis: u64| {
         for _ in 0..millis / 50 {
             bench.receipt(1, 1, 11);
@@ -480,7 +479,7 @@ fn a_primary_that_alone_promised_in_a_failed_election_steps_down() {
 /// The Elector ignores the requests of a Primary whose term the manifest does not show.
 #[test]
 fn a_primary_that_can_no_longer_announce_its_term_steps_down_despite_a_revocation() {
-    let mut bench = elected(None);
+    let mut bench = elected();
     let record = delegation(1, &[0, 1, 2]);
     bench.delegate(2, DelegationMessage::PromiseRequest { election: 9, term: Term(7), record });
     assert_eq!(bench.promised().map(|(_, term)| term), Some(Term(7)));
@@ -493,7 +492,7 @@ fn a_primary_that_can_no_longer_announce_its_term_steps_down_despite_a_revocatio
 /// Otherwise the others would retry an election that it never joins, and the Elector would not act.
 #[test]
 fn a_voter_that_has_only_heard_of_the_next_epoch_does_not_count_in_a_poll() {
-    let mut bench = voter(None, &[0, 1, 2]);
+    let mut bench = voter(&[0, 1, 2]);
     let counts = |bench: &mut Bench| {
         let responses = bench.delegate(2, DelegationMessage::Poll(delegation(1, &[0, 1, 2])));
         responses.iter().any(|response| matches!(response, DelegationMessage::Polled { .. }))
@@ -507,7 +506,7 @@ fn a_voter_that_has_only_heard_of_the_next_epoch_does_not_count_in_a_poll() {
 #[test]
 fn the_elector_reads_the_manifest_before_it_replaces_a_primary_that_the_voters_have_replaced() {
     for (is_announced, expected) in [(true, vec![]), (false, vec![Term(6)])] {
-        let mut bench = Bench::with(manifest(4, 1, &[0, 1, 2], -1), LOG, 10, None, |bench| {
+        let mut bench = Bench::with(manifest(4, 1, &[0, 1, 2], -1), LOG, 10, |bench| {
             (bench.elections, bench.elector) = (Elections::Voters, true);
         });
         let (record, primary) = (revocation(1), PrimaryState::Heard(Term(5), process(2)));
@@ -529,7 +528,7 @@ fn the_elector_reads_the_manifest_before_it_replaces_a_primary_that_the_voters_h
 fn a_report_of_the_next_epoch_voids_no_later_delegation() {
     let of_later_term = DelegationRecord { term: Term(6), ..delegation(1, &[0, 1, 2]) };
     for later in [of_later_term, delegation(3, &[0, 1, 2])] {
-        let mut bench = voter(None, &[0, 1, 2]);
+        let mut bench = voter(&[0, 1, 2]);
         bench.message(2, Message::HigherTerm { term: NEXT_EPOCH, exists: false });
         bench.delegate(1, DelegationMessage::Store(delegation(1, &[0, 1, 2])));
         assert!(!bench.is_delegated());
@@ -540,26 +539,25 @@ fn a_report_of_the_next_epoch_voids_no_later_delegation() {
 
 #[test]
 fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() {
-    let reports = |promised, mutant| {
-        let mut bench = Bench::with(manifest(4, 1, &[1, 2, 3], -1), LOG, 10, mutant, |bench| {
+    let reports = |promised| {
+        let mut bench = Bench::with(manifest(4, 1, &[1, 2, 3], -1), LOG, 10, |bench| {
             let mut start = start(LOG, 10);
             start.stored.promised = promised;
-            (bench.engine, bench.elections) =
-                (Engine::boot(bench.now, Boot { mutant, ..start.into() }), Elections::Voters);
+            (bench.engine, bench.elections) = (Engine::boot(bench.now, start.into()), Elections::Voters);
         });
         bench.message(1, Message::Elected { term: Term(4), primary: process(1) });
         let report = Message::HigherTerm { term: promised, exists: false };
         bench.seen.iter().any(|c| matches!(c, Command::Send { to, message: PeerMessage::Core(message) } if *to == node(1) && *message == report))
     };
-    holds(Mutant::LearnerPromiseUnreported, |mutant| reports(Term(6), mutant));
-    assert!(!reports(NEXT_EPOCH, None));
+    holds(Mutant::LearnerPromiseUnreported, || reports(Term(6)));
+    assert!(!reports(NEXT_EPOCH));
 }
 
 #[test]
 fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_outage() {
-    let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), LOG, 8, None, |bench| {
+    let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), LOG, 8, |bench| {
         bench.elections = Elections::Voters;
-        bench.boot_with(start(LOG, 8), DelegationRecord { term: Term(5), ..delegation(1, &[0, 1, 2]) }, None);
+        bench.boot_with(start(LOG, 8), DelegationRecord { term: Term(5), ..delegation(1, &[0, 1, 2]) });
     });
     let follows = |command: &Command| if let Command::Follow { stream, .. } = command { Some(*stream) } else { None };
     let stream = bench.seen.iter().rev().find_map(follows).expect("it follows n1");
@@ -577,9 +575,9 @@ fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_out
 #[test]
 fn a_learner_that_stops_during_an_outage_claims_no_vote() {
     for (voters, text) in [([0, 1, 2], "could not leave the cluster"), ([1, 2, 3], "not marked as stopped")] {
-        let mut bench = Bench::with(manifest(5, 1, &voters, -1), LOG, 8, None, |bench| {
+        let mut bench = Bench::with(manifest(5, 1, &voters, -1), LOG, 8, |bench| {
             (bench.elections, bench.bucket_down) = (Elections::Voters, true);
-            bench.boot_with(start(LOG, 8), DelegationRecord { term: Term(5), ..delegation(1, &voters) }, None);
+            bench.boot_with(start(LOG, 8), DelegationRecord { term: Term(5), ..delegation(1, &voters) });
         });
         bench.handle(Event::Stop);
         bench.advance(6_000);
@@ -595,7 +593,7 @@ fn a_learner_that_stops_during_an_outage_claims_no_vote() {
 fn a_stopping_primary_waits_briefly_for_its_delegation() {
     // The voters use odd terms, and the Elector even ones.
     for (can_delegate, term) in [(true, Term(5)), (false, Term(6))] {
-        let mut bench = Bench::with(manifest(4, 0, &[0, 1, 2], -1), LOG, 10, None, |bench| {
+        let mut bench = Bench::with(manifest(4, 0, &[0, 1, 2], -1), LOG, 10, |bench| {
             (bench.elections, bench.elector) = (Elections::Voters, true);
         });
         bench.advance(100);
@@ -622,7 +620,7 @@ fn a_stopping_primary_waits_briefly_for_its_delegation() {
 /// A store on a local disk responds that fast.
 #[test]
 fn an_announcement_is_retried_after_a_read_within_the_same_millisecond() {
-    let mut bench = serving_when_the_bucket_returns(None);
+    let mut bench = serving_when_the_bucket_returns();
     bench.swap = Some(BucketResult::Lost);
     for _ in 0..10 {
         bench.receipt(2, 1, 11);

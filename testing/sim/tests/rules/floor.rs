@@ -26,7 +26,7 @@ fn compacted(bench: &Bench) -> Vec<i64> {
 
 #[test]
 fn nothing_that_a_watch_needs_is_compacted() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     alive(&mut bench, 1, Some(40), None);
     alive(&mut bench, 2, None, None);
     bench.handle(Event::CompactWanted(Revision(50)));
@@ -46,7 +46,7 @@ fn nothing_that_a_watch_needs_is_compacted() {
 
 #[test]
 fn a_dead_node_does_not_block_compaction() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     alive(&mut bench, 2, Some(5), None);
     // n2's watch counts only while its heartbeats are recent.
     for (wanted, floor) in [(50, 5), (60, 60)] {
@@ -62,7 +62,7 @@ fn a_dead_node_does_not_block_compaction() {
 
 #[test]
 fn a_late_result_for_an_earlier_floor_hides_no_watch() {
-    let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, _) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     // No watch existed when floor 50 was set. Then a watch from 55 began, and floor 60 was set but reported first.
     bench.handle(Event::WatchFloorSet { floor: Revision(60), lowest: Some(Revision(55)) });
     bench.handle(Event::WatchFloorSet { floor: Revision(50), lowest: None });
@@ -77,7 +77,7 @@ fn a_late_result_for_an_earlier_floor_hides_no_watch() {
 #[test]
 fn compaction_waits_briefly_for_a_disconnected_replica() {
     let begun = || {
-        let mut bench = primary(None);
+        let mut bench = primary();
         alive(&mut bench, 2, Some(40), None);
         bench.handle(Event::StreamClosed(StreamId(2)));
         bench.handle(Event::CompactWanted(Revision(50)));

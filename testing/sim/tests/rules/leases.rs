@@ -2,41 +2,41 @@
 
 use crate::rules::bench::{Bench, election_with, holds, manifest, process, run, start};
 use netsy_api::ids::{Session, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::manifest::{Manifest, ProcessId};
-use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
 
 /// n0 is Primary of term 5 with `quorum` 0.
-fn bucket_only(mutant: Option<Mutant>, adjust: impl FnOnce(&mut Manifest)) -> Bench {
+fn bucket_only(adjust: impl FnOnce(&mut Manifest)) -> Bench {
     let mut m = manifest(5, 0, &[0, 1, 2], 0);
     adjust(&mut m);
-    Bench::new(m, &[(1, 10)], 10, mutant)
+    Bench::new(m, &[(1, 10)], 10)
 }
 
 #[test]
 fn a_new_primary_waits_for_old_leases() {
-    holds(Mutant::NoLeaseWait, |mutant| {
-        let mut bench = bucket_only(mutant, |_| {});
+    holds(Mutant::NoLeaseWait, || {
+        let mut bench = bucket_only(|_| {});
         let early = bench.leads();
         bench.advance(2_100);
         !early && bench.leads()
     });
     // There is no wait if the old session released its lease.
-    assert!(bucket_only(None, |m| m.released = Some(process(9).session)).leads());
+    assert!(bucket_only(|m| m.released = Some(process(9).session)).leads());
     // An earlier process of the same node may have been Primary without waiting out its own predecessor's lease.
-    holds(Mutant::SameNodeSkipsLeaseWait, |mutant| {
+    holds(Mutant::SameNodeSkipsLeaseWait, || {
         let earlier = ProcessId { session: Session(55), ..process(0) };
-        !bucket_only(mutant, |m| m.previous = Some(earlier.clone())).leads()
+        !bucket_only(|m| m.previous = Some(earlier.clone())).leads()
     });
 }
 
 #[test]
 fn the_lease_wait_blocks_reads() {
     // A read here could return an entry that the old Primary, still under its lease, omits from a later read.
-    holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
-        let mut bench = bucket_only(mutant, |_| {});
+    holds(Mutant::LeaseWaitForWritesOnly, || {
+        let mut bench = bucket_only(|_| {});
         let read = bench.read();
         let waits = matches!(read, ReadStart::Wait(_) | ReadStart::NoPrimary);
         waits && bench.served() == 0
@@ -46,8 +46,8 @@ fn the_lease_wait_blocks_reads() {
 #[test]
 fn the_lease_wait_blocks_manifest_changes() {
     // If the manifest had another quorum, the next Primary would not wait, although old leases are still valid.
-    holds(Mutant::LeaseWaitForWritesOnly, |mutant| {
-        let mut bench = bucket_only(mutant, |_| {});
+    holds(Mutant::LeaseWaitForWritesOnly, || {
+        let mut bench = bucket_only(|_| {});
         bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
         bench.swaps.is_empty()
     });
@@ -55,8 +55,8 @@ fn the_lease_wait_blocks_manifest_changes() {
 
 #[test]
 fn a_lease_counts_from_when_the_read_was_sent() {
-    holds(Mutant::LeaseFromAnswer, |mutant| {
-        let mut bench = bucket_only(mutant, |m| m.released = Some(process(9).session));
+    holds(Mutant::LeaseFromAnswer, || {
+        let mut bench = bucket_only(|m| m.released = Some(process(9).session));
         bench.hold_reads = true;
         let ReadStart::Wait(_) = bench.read() else { panic!("no lease yet") };
         let calls = std::mem::take(&mut bench.held_reads);
@@ -73,8 +73,8 @@ fn a_lease_counts_from_when_the_read_was_sent() {
 #[test]
 fn no_lease_while_a_change_is_undecided() {
     // The swap may have taken effect, and under the new quorum a successor would not wait for the lease.
-    holds(Mutant::LeaseDuringChange, |mutant| {
-        let mut bench = bucket_only(mutant, |m| m.released = Some(process(9).session));
+    holds(Mutant::LeaseDuringChange, || {
+        let mut bench = bucket_only(|m| m.released = Some(process(9).session));
         bench.follow(1, 1, &[(1, 10)], 10);
         bench.follow(2, 2, &[(1, 10)], 10);
         let _ = bench.read();
@@ -89,7 +89,7 @@ fn no_lease_while_a_change_is_undecided() {
 #[test]
 fn a_released_lease_is_not_used_again_while_the_release_stands() {
     // This process released its lease in an earlier term. A successor that reads the release would not wait.
-    let mut bench = bucket_only(None, |m| (m.previous, m.released) = (None, Some(process(0).session)));
+    let mut bench = bucket_only(|m| (m.previous, m.released) = (None, Some(process(0).session)));
     bench.swap = Some(BucketResult::Unknown);
     let _ = bench.read();
     assert!(matches!(bench.read(), ReadStart::Wait(_)), "the release stands");
@@ -103,8 +103,8 @@ fn a_released_lease_is_not_used_again_while_the_release_stands() {
 #[test]
 fn a_new_primary_waits_for_the_lease_duration_in_the_manifest() {
     // Half of the nodes were restarted with a shorter lease.
-    holds(Mutant::LeaseWaitByOwnSetting, |mutant| {
-        let mut bench = bucket_only(mutant, |m| m.read_lease = Some(10_000));
+    holds(Mutant::LeaseWaitByOwnSetting, || {
+        let mut bench = bucket_only(|m| m.read_lease = Some(10_000));
         bench.advance(9_000);
         let early = bench.leads();
         bench.advance(1_500);
@@ -114,7 +114,7 @@ fn a_new_primary_waits_for_the_lease_duration_in_the_manifest() {
         !early
     });
     // Nor does a Primary take a longer lease than the manifest's, which is all that its successor waits for.
-    let mut bench = bucket_only(None, |m| (m.released, m.read_lease) = (Some(process(9).session), Some(500)));
+    let mut bench = bucket_only(|m| (m.released, m.read_lease) = (Some(process(9).session), Some(500)));
     bench.swap = Some(BucketResult::Unknown);
     let _ = bench.read();
     bench.now += 600;
@@ -127,7 +127,7 @@ fn a_release_counts_only_for_its_own_term() {
     // n1's lease expires. Its successor must not take the old release to mean that no lease is valid.
     let released_after = |released: u8| {
         let adjust = |m: &mut Manifest| m.released = Some(process(released).session);
-        let bench = election_with(None, 0, &[(1, 10)], &[(2, run(1, 10)), (3, run(1, 10))], adjust);
+        let bench = election_with(0, &[(1, 10)], &[(2, run(1, 10)), (3, run(1, 10))], adjust);
         let elected = bench.swaps.first().expect("elected");
         assert_eq!((elected.term, &elected.primary), (Term(6), &process(2)));
         elected.released
@@ -143,7 +143,7 @@ fn a_restart_skips_the_lease_wait_only_if_it_served_the_previous_term() {
         let earlier = ProcessId { session: Session(55), ..process(0) };
         let mut manifest = manifest(5, 0, &[0, 1, 2], 0);
         manifest.previous = Some(earlier.clone());
-        let bench = Bench::with(manifest, &[(1, 10)], 10, None, |bench| {
+        let bench = Bench::with(manifest, &[(1, 10)], 10, |bench| {
             let mut start = start(&[(1, 10)], 10);
             (start.stored.promised, start.stored.led) = (Term(4), Some((earlier.session, Term(led))));
             bench.engine = Engine::boot(bench.now, start.into());

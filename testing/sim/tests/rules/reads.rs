@@ -2,17 +2,17 @@
 
 use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::message::{Append, Message, PeerMessage, ToReplica};
-use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
 
 #[test]
 fn a_round_serves_what_arrived_before_it_was_sent() {
     // A new Primary may have been elected between the round's confirmations and the later read.
-    holds(Mutant::RoundServesLaterReads, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::RoundServesLaterReads, || {
+        let mut bench = primary();
         let ReadStart::Wait(first) = bench.read() else { panic!("it waits for a round") };
         let ReadStart::Wait(_later) = bench.read() else { panic!("it waits for a round") };
         let round = *bench.rounds().first().expect("sent");
@@ -23,7 +23,7 @@ fn a_round_serves_what_arrived_before_it_was_sent() {
 
 #[test]
 fn one_round_serves_all_reads_that_wait() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     let ReadStart::Wait(first) = bench.read() else { panic!("it waits for a round") };
     let mut last = first;
     for _ in 0..100 {
@@ -43,7 +43,7 @@ fn one_round_serves_all_reads_that_wait() {
 #[test]
 fn a_slow_confirmation_round_is_retried_not_replaced() {
     // Otherwise, with slow voters and no bucket, no round would ever complete.
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.bucket_down = true;
     let ReadStart::Wait(read) = bench.read() else { panic!("it waits for a round") };
     let round = *bench.rounds().last().expect("sent");
@@ -57,8 +57,8 @@ fn a_slow_confirmation_round_is_retried_not_replaced() {
 #[test]
 fn while_joint_both_sets_confirm_reads() {
     // {n0, n1, n2} becomes {n0, n1, n2, n3} and the swap's response is lost. n2 and n3 may have elected another node.
-    holds(Mutant::JointReadsOldOnly, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::JointReadsOldOnly, || {
+        let mut bench = primary();
         bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.follow(3, 3, &[(1, 10)], 10);
@@ -74,8 +74,8 @@ fn while_joint_both_sets_confirm_reads() {
 #[test]
 fn a_replica_serves_reads_only_after_verifying_its_log() {
     // Its applied index is past the read index, but may include entries that a recovery discarded (R12).
-    holds(Mutant::ReadsUnverified, |mutant| {
-        let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant);
+    holds(Mutant::ReadsUnverified, || {
+        let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10);
         let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };
         let id = read_index_requests(&bench)[0];
         bench.message(1, Message::ReadIndex { id, term: Term(5), index: LogIndex(8) });
@@ -106,7 +106,7 @@ fn has_read_index(bench: &Bench, of: u8) -> bool {
 
 #[test]
 fn a_voters_request_confirms_the_term_for_that_request_alone() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     assert!(matches!(bench.read(), ReadStart::Wait(_)));
     assert!(responds_at_once(&mut bench, 1, 5));
     assert_eq!(bench.served(), 0, "the Primary's own read may have arrived after the request was sent");
@@ -116,8 +116,8 @@ fn a_voters_request_confirms_the_term_for_that_request_alone() {
 #[test]
 fn a_learners_request_confirms_nothing() {
     // Both other voters may have elected a new Primary.
-    holds(Mutant::LearnerRequestConfirms, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::LearnerRequestConfirms, || {
+        let mut bench = primary();
         bench.follow(3, 3, &[(1, 10)], 10);
         !responds_at_once(&mut bench, 3, 5) && !bench.engine.is_confirmed_with(process(3).session, Term(5))
     });
@@ -125,7 +125,7 @@ fn a_learners_request_confirms_nothing() {
 
 #[test]
 fn of_five_voters_a_request_needs_one_more_confirmation() {
-    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2, 3, 4], -1), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2, 3, 4], -1), &[(1, 10)], 10);
     (1..5).for_each(|n| bench.follow(n, u64::from(n), &[(1, 10)], 10));
     assert!(!responds_at_once(&mut bench, 1, 5));
     let round = *bench.rounds().last().expect("sent");
@@ -141,8 +141,8 @@ fn of_five_voters_a_request_needs_one_more_confirmation() {
 #[test]
 fn a_replica_that_has_promised_a_later_term_confirms_nothing_with_its_requests() {
     // It and the third voter may have elected a new Primary, whose writes the old one lacks.
-    holds(Mutant::RequestConfirmsBelowPromise, |mutant| {
-        let (mut bench, _) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
+    holds(Mutant::RequestConfirmsBelowPromise, || {
+        let (mut bench, _) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
         bench.read();
         assert_eq!(bench.confirming_reads, [Term(5)]);
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
@@ -165,7 +165,7 @@ fn read_index_requests(bench: &Bench) -> Vec<u64> {
 #[test]
 fn a_slow_read_index_request_is_retried_not_replaced() {
     // Otherwise no read would complete if leadership confirmation took longer than the retry interval.
-    let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, _) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(read) = bench.read() else { panic!("it asks the Primary") };
     bench.advance(1_000);
     let asked = read_index_requests(&bench);
@@ -182,7 +182,7 @@ fn a_slow_read_index_request_is_retried_not_replaced() {
 
 #[test]
 fn new_reads_do_not_starve_older_ones_on_a_lagging_replica() {
-    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, stream) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     // The Primary stays five entries ahead, and one read arrives with each entry.
     let mut waits = std::collections::BTreeMap::new();
     for shown in 11..=60_u64 {
@@ -205,7 +205,7 @@ fn new_reads_do_not_starve_older_ones_on_a_lagging_replica() {
 #[test]
 fn a_read_index_from_a_discarded_log_blocks_no_later_read() {
     // The old Primary returned read index 20. A recovery (R12) continued from 10, which the new Primary returns.
-    let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, _) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     let ReadStart::Wait(_) = bench.read() else { panic!("it asks the Primary") };
     let id = read_index_requests(&bench)[0];
     bench.message(1, Message::ReadIndex { id, term: Term(4), index: LogIndex(20) });

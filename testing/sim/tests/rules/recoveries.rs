@@ -2,11 +2,11 @@
 
 use crate::rules::bench::{Bench, election_with, holds, manifest, node, process, run};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::command::{BucketCall, Command};
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::{Manifest, Recovered};
 use netsy_protocol::message::{Message, PeerMessage, ToReplica};
-use netsy_protocol::mutant::Mutant;
 
 /// Records a recovery in term 4 that kept the log up to entry 12.
 fn recovered(manifest: &mut Manifest) {
@@ -16,25 +16,25 @@ fn recovered(manifest: &mut Manifest) {
 #[test]
 fn discarded_entries_never_return() {
     // The only node that still has the discarded entries is elected.
-    let taken_over = |mutant, visible| {
-        Bench::with(manifest(5, 0, &[0], -1), &[(1, 10), (3, 20)], visible, mutant, |bench| {
+    let taken_over = |visible| {
+        Bench::with(manifest(5, 0, &[0], -1), &[(1, 10), (3, 20)], visible, |bench| {
             recovered(&mut bench.manifest);
             bench.log_end.last_index = LogIndex(11);
         })
     };
-    holds(Mutant::GivenUpComesBack, |mutant| {
-        let bench = taken_over(mutant, 20);
+    holds(Mutant::GivenUpComesBack, || {
+        let bench = taken_over(20);
         !bench.leads() && bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_)))
     });
     // If it applied none of them, the node truncates them and continues.
-    let mut bench = taken_over(None, 12);
+    let mut bench = taken_over(12);
     bench.advance(10_000); // Waits out the previous Primary's read lease.
     assert!(bench.leads());
     assert_eq!(bench.engine.log_end(), run(3, 12));
     // Discarded entries do not count in an election either.
-    holds(Mutant::GivenUpComesBack, |mutant| {
+    holds(Mutant::GivenUpComesBack, || {
         let promises = [(2, run(3, 12)), (3, run(3, 30))];
-        let bench = election_with(mutant, 1, &[(1, 10)], &promises, recovered);
+        let bench = election_with(1, &[(1, 10)], &promises, recovered);
         bench.swaps.first().map(|m| m.primary.clone()) == Some(process(2))
     });
 }
@@ -43,7 +43,7 @@ fn discarded_entries_never_return() {
 fn the_recovery_index_excludes_entries_that_the_object_log_replaced() {
     // The kept log is that of a partitioned Primary, which reached entry 20 alone. If the manifest still said 20, a
     // returning node would keep its entries up to there, including discarded ones.
-    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 20)], 5, None, |bench| {
+    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 20)], 5, |bench| {
         bench.manifest.recovered = Some(Recovered { term: Term(5), index: LogIndex(20) });
         bench.log_end = ChunkMeta { seq: ChunkSeq(4), term: Term(3), last_index: LogIndex(12) };
         bench.pieces = vec![LogPiece::Chunks { chunks: vec![bench.log_end], prev: run(1, 10), runs: vec![run(3, 12)] }];
@@ -57,15 +57,15 @@ fn the_recovery_index_excludes_entries_that_the_object_log_replaced() {
 #[test]
 fn no_election_succeeds_without_the_log_that_a_recovery_kept() {
     // The Primary that the recovery elected exited before it served.
-    holds(Mutant::KeptForgotten, |mutant| {
+    holds(Mutant::KeptForgotten, || {
         let kept = |manifest: &mut Manifest| manifest.kept = Some(process(2).voter());
-        let mut bench = election_with(mutant, 2, &[(1, 10)], &[(3, run(1, 12))], kept);
+        let mut bench = election_with(2, &[(1, 10)], &[(3, run(1, 12))], kept);
         bench.advance(2_000);
         bench.swaps.is_empty()
     });
     // Once the node with the kept log promises, the election proceeds and picks it.
     let kept = |manifest: &mut Manifest| manifest.kept = Some(process(2).voter());
-    let bench = election_with(None, 2, &[(1, 10)], &[(2, run(3, 11)), (3, run(1, 12))], kept);
+    let bench = election_with(2, &[(1, 10)], &[(2, run(3, 11)), (3, run(1, 12))], kept);
     assert_eq!(bench.swaps.first().map(|m| m.primary.clone()), Some(process(2)));
 }
 
@@ -77,7 +77,7 @@ fn a_later_term_that_a_recovery_discarded_wins_no_election() {
         manifest.kept = Some(process(2).voter());
         manifest.recovered = Some(Recovered { term: Term(5), index: LogIndex(12) });
     };
-    let bench = election_with(None, 2, &[(1, 10)], &[(2, run(1, 12)), (3, run(3, 11))], kept);
+    let bench = election_with(2, &[(1, 10)], &[(2, run(1, 12)), (3, run(3, 11))], kept);
     assert_eq!(bench.swaps.first().map(|m| m.primary.clone()), Some(process(2)));
 }
 
@@ -93,8 +93,8 @@ fn direct_to_object_log(bench: &mut Bench) {
 #[test]
 fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
     // A returning node is directed to load the object log before it has read the manifest.
-    holds(Mutant::HaltUnlearned, |mutant| {
-        let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, mutant, |bench| {
+    holds(Mutant::HaltUnlearned, || {
+        let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, |bench| {
             recovered(&mut bench.manifest);
             bench.hold_reads = true;
             let fact = ChunkMeta { seq: ChunkSeq(4), term: Term(5), last_index: LogIndex(30) };
@@ -121,7 +121,7 @@ fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
 fn object_log_parts_after_a_rejected_one_are_ignored() {
     // The loader learns late that a load was abandoned, and may deliver further parts. Their `prev` comes from the
     // local log, which has different entries there.
-    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, None, |bench| {
+    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10), (3, 20)], 20, |bench| {
         recovered(&mut bench.manifest);
         bench.hold_reads = true;
         let part = |seq, prev, last| {
@@ -142,7 +142,7 @@ fn the_node_with_the_kept_log_does_not_leave() {
     for kept in [false, true] {
         let mut manifest = manifest(5, 1, &[1, 2], -1);
         manifest.kept = kept.then(|| process(0).voter());
-        let mut bench = Bench::new(manifest, &[(1, 10)], 10, None);
+        let mut bench = Bench::new(manifest, &[(1, 10)], 10);
         bench.advance(100);
         bench.handle(Event::Stop);
         bench.advance(1_000);
@@ -155,7 +155,7 @@ fn a_transferring_primary_keeps_the_node_that_the_next_election_needs() {
     // The Primary has only just begun to serve, and has not yet recorded that the log kept on n3 is in the bucket.
     let mut before = manifest(5, 0, &[0, 1, 2], -1);
     before.kept = Some(process(3).voter());
-    let mut bench = Bench::with(before, &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(before, &[(1, 10)], 10, |bench| bench.elector = true);
     assert!(bench.leads());
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.handle(Event::MovePrimary(Some(node(1))));

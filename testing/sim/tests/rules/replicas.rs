@@ -11,7 +11,7 @@ use netsy_protocol::message::{PrimaryHeartbeat, ReplicaHeartbeat, ToPrimary, ToR
 #[test]
 fn switching_to_quorum_0_clears_the_late_quorum_state() {
     // An operator changes to quorum 0 because the voters are late. Later the Primary alone loses the bucket.
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.hold_uploads = true;
     assert!(bench.append(11));
     bench.advance(600);
@@ -39,7 +39,7 @@ fn write_continuously(bench: &mut Bench, entries: std::ops::Range<u64>) {
 
 #[test]
 fn quorum_commits_resume_under_continuous_writes() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.hold_uploads = true;
     assert!(bench.append(11));
     bench.advance(600);
@@ -50,7 +50,7 @@ fn quorum_commits_resume_under_continuous_writes() {
 
 #[test]
 fn rare_writes_to_slow_voters_do_not_flap_the_write_path() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     // One write every three seconds, which both replicas acknowledge after 0.7 s.
     for last in 11..31 {
         assert!(bench.append(last));
@@ -78,7 +78,7 @@ fn rare_writes_to_slow_voters_do_not_flap_the_write_path() {
 
 #[test]
 fn a_learner_is_promoted_under_continuous_writes() {
-    let mut bench = Bench::new(manifest(5, 0, &[0, 1], -1), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1], -1), &[(1, 10)], 10);
     assert!(bench.append(11));
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.follow(2, 2, &[(1, 10)], 10);
@@ -96,10 +96,10 @@ fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
         let all: Vec<_> = frames.collect();
         all[all.len().saturating_sub(2)..].to_vec()
     };
-    let mut alone = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+    let mut alone = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10);
     alone.advance(6_000);
     assert!(alone.engine.writes_snapshots(), "nobody else is there");
-    let mut bench = primary(None);
+    let mut bench = primary();
     let alive = |bench: &mut Bench, stream| {
         bench.handle(Event::FromReplica {
             stream: StreamId(stream),
@@ -126,7 +126,7 @@ fn snapshots_are_delegated_to_a_live_up_to_date_replica() {
 
 #[test]
 fn a_replica_that_cannot_write_snapshots_declines_them() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     // The Primary delegates to a replica that can write snapshots, or else writes them itself.
     for (n1, n2, maker) in [(true, true, Some(1)), (false, true, Some(2)), (true, true, Some(2)), (false, false, None)]
     {
@@ -141,7 +141,7 @@ fn a_replica_that_cannot_write_snapshots_declines_them() {
         assert_eq!((asked, bench.engine.writes_snapshots()), (maker, maker.is_none()), "{n1} {n2}");
     }
 
-    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, stream) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     let beat = |bench: &mut Bench| {
         let beat = PrimaryHeartbeat {
             term: Term(5),
@@ -179,7 +179,7 @@ fn a_replica_that_is_far_behind_loads_from_object_storage() {
         });
         matches!(frames.next_back(), Some(ToReplica::LoadObjectLog))
     };
-    let mut bench = primary(None);
+    let mut bench = primary();
     assert!(!sent_away(&mut bench, 3, 3, &[], true), "nobody knows how much that is");
     // Four entries fit within `stream_bytes_max`; five do not.
     bench.engine.step(bench.now, Event::EntryBytes(Settings::default().stream_bytes_max / 4));
@@ -196,7 +196,7 @@ fn a_replica_that_is_far_behind_loads_from_object_storage() {
 
 #[test]
 fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
-    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, stream) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     let last = |bench: &Bench| {
         let mut hellos = bench.seen.iter().filter_map(|c| match c {
             Command::Follow { stream, hello, .. } => Some((*stream, hello.may_load)),
@@ -225,7 +225,7 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
 
 #[test]
 fn a_large_entry_in_transit_counts_as_a_heartbeat() {
-    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, stream) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     let left = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::CloseStream(id) if *id == stream));
     for _ in 0..30 {
         bench.advance(100);

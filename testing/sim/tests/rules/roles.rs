@@ -3,29 +3,29 @@
 use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;
 use netsy_api::ids::{Nonce, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::Event;
 use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::message::{Message, NodeReport, PeerMessage};
-use netsy_protocol::mutant::Mutant;
 
 #[test]
 fn a_primary_steps_down_when_its_successor_is_announced() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.hold_reads = true;
     bench.message(1, Message::Elected { term: Term(6), primary: process(2) });
     assert!(bench.seen.iter().any(|c| matches!(c, Command::StepDown { term: Term(5), .. })));
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Follow { primary, .. } if *primary == node(2))));
     // An announcement without a higher term is ignored.
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.message(1, Message::Elected { term: Term(5), primary: process(2) });
     assert!(!bench.has_stepped_down());
 }
 
 #[test]
 fn a_primary_steps_down_for_a_later_term_without_reading_the_manifest() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.hold_reads = true;
     assert!(bench.append(11));
     bench.message(1, Message::Elected { term: Term(6), primary: process(2) });
@@ -42,7 +42,7 @@ fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
     };
     for slept in [5_000, 200_000] {
         let voters = manifest(5, 1, &[0, 1, 2], -1);
-        let mut bench = Bench::with(voters, &[(1, 10)], 10, None, |bench| bench.elector = true);
+        let mut bench = Bench::with(voters, &[(1, 10)], 10, |bench| bench.elector = true);
         for n in 1..4 {
             bench.message(n, heard(n));
         }
@@ -60,7 +60,7 @@ fn a_resumed_elector_waits_for_reports_before_it_suspects_a_node() {
 
 #[test]
 fn a_returning_learner_is_not_deregistered_before_it_reports() {
-    let mut bench = Bench::with(manifest(5, 1, &[0, 1], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 1, &[0, 1], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     let proceed = |bench: &mut Bench, halves: usize| {
         for _ in 0..halves {
             let leads = Some((Term(5), true));
@@ -89,7 +89,7 @@ fn a_stopped_node_that_restarts_is_dialed_again() {
         last.expect("nodes were told")
     };
     // The registrations of n1 and n2 are marked as stopped, but both have restarted with the same databases.
-    let mut bench = Bench::with(manifest(5, 3, &[0, 1, 2, 3], -1), &[(1, 10)], 5, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 3, &[0, 1, 2, 3], -1), &[(1, 10)], 5, |bench| bench.elector = true);
     bench.stopped = vec![1, 2];
     bench.advance(31_000);
     assert!(!called(&bench, 1) && !called(&bench, 2));
@@ -102,7 +102,7 @@ fn a_stopped_node_that_restarts_is_dialed_again() {
 #[test]
 fn a_node_that_is_not_known_is_looked_up_at_once() {
     // Nodes that start together list the registrations before all of them exist.
-    let (mut bench, _) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, _) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     let mut lists = |event: Event| {
         let before = bench.seen.len();
         bench.handle(event);
@@ -121,7 +121,7 @@ fn a_node_that_is_not_known_is_looked_up_at_once() {
 
 #[test]
 fn a_displaced_primary_leaves_the_later_process_of_its_node_time_to_end_it() {
-    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     bench.advance(5_000);
     assert!(bench.leads());
     let later = ProcessId { node_id: process(0).node_id, ..process(7) };
@@ -143,10 +143,9 @@ fn a_displaced_primary_leaves_the_later_process_of_its_node_time_to_end_it() {
 #[test]
 fn a_restarted_primary_does_not_resume_its_term() {
     // Replicas may hold entries of that term which its disk lacks, and it would create others in their place.
-    holds(Mutant::ResumeTerm, |mutant| {
+    holds(Mutant::ResumeTerm, || {
         let earlier = ProcessId { session: process(7).session, ..process(0) };
-        let mut bench =
-            Bench::new(Manifest { primary: earlier, ..manifest(5, 0, &[0, 1, 2], -1) }, &[(1, 10)], 10, mutant);
+        let mut bench = Bench::new(Manifest { primary: earlier, ..manifest(5, 0, &[0, 1, 2], -1) }, &[(1, 10)], 10);
         bench.advance(100);
         !bench.append(11) && bench.seals.is_empty()
     });

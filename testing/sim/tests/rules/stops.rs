@@ -11,7 +11,7 @@ use netsy_protocol::message::{Message, NodeReport, PeerMessage, TransferReason};
 #[test]
 fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
     let stopping = |voters: &[u8]| {
-        let mut bench = Bench::with(manifest(5, 1, voters, -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+        let mut bench = Bench::with(manifest(5, 1, voters, -1), &[(1, 10)], 10, |bench| bench.elector = true);
         bench.advance(100);
         bench.handle(Event::Stop);
         bench.advance(500);
@@ -40,7 +40,7 @@ fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
 
 #[test]
 fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
-    let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10);
     // Longer than a new Primary waits for its predecessor's read lease.
     bench.advance(5_000);
     bench.hold_uploads = true;
@@ -66,7 +66,7 @@ pub fn undone(bench: &Bench) -> &str {
 #[test]
 fn a_primary_that_times_out_reports_only_entries_that_are_not_uploaded() {
     for (hold_uploads, text) in [(true, "entries after 10 may not be"), (false, "every entry is uploaded")] {
-        let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+        let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10);
         bench.advance(5_000);
         // The swap that empties the voters fails, and the read that would settle it gets no response.
         (bench.hold_uploads, bench.read_only, bench.hold_reads) = (hold_uploads, true, true);
@@ -79,7 +79,7 @@ fn a_primary_that_times_out_reports_only_entries_that_are_not_uploaded() {
 
 #[test]
 fn a_stop_that_has_begun_takes_up_a_later_request_for_the_bucket_check() {
-    let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10);
     bench.advance(5_000);
     bench.hold_uploads = true;
     assert!(bench.append(11));
@@ -102,7 +102,7 @@ fn shutdown_does_not_wait_for_a_stalled_takeover() {
     // Without voters, the bucket has everything and the node may leave. A voter's log may still be needed.
     let nobody: &[u8] = &[];
     for (voters, goes) in [(nobody, true), (&[0, 1, 2][..], false)] {
-        let mut bench = Bench::with(manifest(5, 0, voters, -1), &[(1, 10)], 5, None, |bench| {
+        let mut bench = Bench::with(manifest(5, 0, voters, -1), &[(1, 10)], 5, |bench| {
             bench.hold_uploads = true;
             bench.log_end.last_index = LogIndex(8);
         });
@@ -116,7 +116,7 @@ fn shutdown_does_not_wait_for_a_stalled_takeover() {
 #[test]
 fn shutdown_does_not_wait_for_a_cluster_that_does_not_exist() {
     // The cluster cannot be created, for example because its bootstrap file is invalid.
-    let mut bench = Bench::with(manifest(5, 1, &[1], -1), &[], 0, None, |bench| bench.hold_reads = true);
+    let mut bench = Bench::with(manifest(5, 1, &[1], -1), &[], 0, |bench| bench.hold_reads = true);
     bench.handle(Event::Stop);
     for _ in 0..10 {
         for call in std::mem::take(&mut bench.held_reads) {
@@ -147,7 +147,7 @@ fn a_new_node_is_elected_while_the_last_primary_drains_its_requests() {
     for has_left in [false, true] {
         let mut last = manifest(5, 1, &[], -1);
         last.released = has_left.then_some(process(1).session);
-        let mut bench = Bench::with(last, &[(1, 10)], 10, None, |bench| bench.elector = true);
+        let mut bench = Bench::with(last, &[(1, 10)], 10, |bench| bench.elector = true);
         for _ in 0..20 {
             let leads = Some((Term(5), true));
             let report = NodeReport { leads, bucket_age: Some(0), stopping: has_left, ..report(1) };
@@ -157,7 +157,7 @@ fn a_new_node_is_elected_while_the_last_primary_drains_its_requests() {
         assert_eq!(elects(&bench), has_left);
     }
     // The same where that Primary is the Elector, too.
-    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     bench.advance(5_000);
     bench.handle(Event::Stop);
     bench.advance(1_000);
@@ -170,7 +170,7 @@ fn a_new_node_is_elected_while_the_last_primary_drains_its_requests() {
 
 /// n0 is the Elector, and has left the cluster that n1 leads.
 fn stopping_elector() -> Bench {
-    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 1, &[1, 2], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     let proceed = |bench: &mut Bench| {
         for _ in 0..5 {
             let leads = Some((Term(5), true));

@@ -3,11 +3,11 @@
 use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::command::{Command, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::message::{Message, NodeReport, PeerMessage, ReplicaHeartbeat, ToPrimary, TransferReason};
-use netsy_protocol::mutant::Mutant;
 use netsy_protocol::rejection::Rejection;
 
 /// The successor that the Primary named in its leadership transfer request.
@@ -20,7 +20,7 @@ fn transfer_target(bench: &Bench) -> Option<NodeId> {
 
 #[test]
 fn a_primary_with_a_full_disk_transfers_leadership_to_a_replica() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.hold_disk = true;
     assert!(bench.append(11));
     // The entry is committed by n1 and n2, although n0's disk has no space for it.
@@ -48,7 +48,7 @@ pub fn report_building(bench: &mut Bench, stream: u64, building: bool) {
 #[test]
 fn a_transfer_prefers_a_replica_whose_state_is_built() {
     let next = |n1, n2| {
-        let mut bench = primary(None);
+        let mut bench = primary();
         assert!(bench.append(11));
         bench.handle(Event::DiskFull(true));
         for _ in 0..40 {
@@ -64,7 +64,7 @@ fn a_transfer_prefers_a_replica_whose_state_is_built() {
     assert_eq!(next(false, true), Some(node(1)));
     assert_eq!(next(true, true), Some(node(2)), "there is no other");
     // An operator may still choose a replica that is building its state.
-    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.follow(2, 2, &[(1, 10)], 10);
@@ -87,7 +87,7 @@ fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone()
         }
     };
     let begin = |manifest, replicas: &[(u8, bool)]| {
-        let mut bench = Bench::new(manifest, &[(1, 10)], 10, None);
+        let mut bench = Bench::new(manifest, &[(1, 10)], 10);
         for (n, building) in replicas {
             bench.follow(*n, u64::from(*n), &[(1, 10)], 10);
             report_building(&mut bench, u64::from(*n), *building);
@@ -112,7 +112,7 @@ fn a_replica_gets_its_vote_once_its_state_is_built_unless_the_primary_is_alone()
 
 #[test]
 fn a_replica_reports_at_once_whether_its_state_is_still_being_built() {
-    let (mut bench, stream) = replica(None, &[(1, 10)], 10, 10, run(1, 10), 10);
+    let (mut bench, stream) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
     for building in [true, false, true] {
         let before = bench.seen.len();
         bench.handle(Event::Building(building));
@@ -135,7 +135,7 @@ fn a_replica_reports_at_once_whether_its_state_is_still_being_built() {
 
 #[test]
 fn a_briefly_full_disk_causes_no_transfer() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.handle(Event::DiskFull(true));
     bench.advance(800);
     bench.handle(Event::DiskFull(false));
@@ -147,12 +147,12 @@ fn a_briefly_full_disk_causes_no_transfer() {
 #[test]
 fn no_transfer_starts_without_an_elector_or_object_storage() {
     // No Elector is known.
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Report(Report::Declined(_)))));
     // With an Elector, the transfer starts and writes stop.
-    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.swap = Some(BucketResult::Unknown);
@@ -161,7 +161,7 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
     bench.advance(210);
     assert_eq!(bench.engine.may_create(Term(5)), Creating::No, "it promised the next term to itself, the Elector");
     // Without object storage, writes continue.
-    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, |bench| bench.elector = true);
     bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.engine.step(bench.now, Event::ChunkFailed(Term(5)));
@@ -173,7 +173,7 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
 fn a_requested_transfer_does_not_promote_a_learner() {
     for held in [true, false] {
         // With one voter, an election needs no promise, so any node could win it.
-        let mut bench = Bench::with(manifest(5, 0, &[0], 0), &[(1, 10)], 10, None, |bench| bench.elector = true);
+        let mut bench = Bench::with(manifest(5, 0, &[0], 0), &[(1, 10)], 10, |bench| bench.elector = true);
         bench.advance(5_000);
         bench.engine.step(bench.now, Event::HoldLearner { node: node(1), held });
         bench.follow(1, 1, &[(1, 10)], 10);
@@ -195,7 +195,7 @@ pub fn requests_transfer(bench: &Bench) -> bool {
 
 #[test]
 fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() {
-    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None);
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10);
     bench.advance(5_050);
     bench.follow(1, 1, &[(1, 10)], 10);
     (bench.hold_uploads, bench.hold_reads) = (true, true);
@@ -211,8 +211,8 @@ fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() 
 #[test]
 fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
     // All other bucket requests succeed. The chunk is uploaded after `lands_after` attempts.
-    let asks = |mutant, quorum, lands_after| {
-        let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], quorum), &[(1, 10)], 10, mutant);
+    let asks = |quorum, lands_after| {
+        let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2], quorum), &[(1, 10)], 10);
         // Its uploads fail out of step with the reads that succeed.
         bench.advance(5_050);
         bench.follow(1, 1, &[(1, 10)], 10);
@@ -231,14 +231,14 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
         requests_transfer(&bench)
     };
     // When only uploads commit, a Primary that cannot upload would block all writes.
-    holds(Mutant::StoreLossKept, |mutant| asks(mutant, 0, u64::MAX));
-    assert!(!asks(None, 0, 60));
-    assert!(!asks(None, -1, u64::MAX), "the quorum commits: whoever is next would have to upload first");
+    holds(Mutant::StoreLossKept, || asks(0, u64::MAX));
+    assert!(!asks(0, 60));
+    assert!(!asks(-1, u64::MAX), "the quorum commits: whoever is next would have to upload first");
 }
 
 #[test]
 fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too() {
-    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], 0), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], 0), &[(1, 10)], 10, |bench| bench.elector = true);
     bench.advance(5_050);
     bench.follow(1, 1, &[(1, 10)], 10);
     bench.hold_uploads = true;
@@ -255,7 +255,7 @@ fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too()
 #[test]
 fn a_primary_without_the_bucket_is_not_replaced_while_it_is_read_only() {
     for read_only in [false, true] {
-        let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], 0), &[(1, 10)], 5, None, |bench| bench.elector = true);
+        let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], 0), &[(1, 10)], 5, |bench| bench.elector = true);
         bench.read_only = read_only;
         for _ in 0..30 {
             let leads = Some((Term(5), true));
@@ -274,7 +274,7 @@ fn no_transfer_starts_while_the_bucket_is_read_only() {
     // The promises would fence the Primary, and writes would stall until another node became Elector.
     for read_only in [false, true] {
         let voters = manifest(5, 1, &[0, 1, 2], -1);
-        let mut bench = Bench::with(voters, &[(1, 10)], 5, None, |bench| bench.elector = true);
+        let mut bench = Bench::with(voters, &[(1, 10)], 5, |bench| bench.elector = true);
         bench.read_only = read_only;
         for _ in 0..30 {
             let leads = Some((Term(5), true));
@@ -294,7 +294,7 @@ fn a_primary_with_a_stalled_disk_transfers_leadership() {
             matches!(c, Command::Send { message: PeerMessage::Core(Message::HandOver { to: Some(_), .. }), .. })
         })
     };
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.advance(300);
     bench.hold_disk = true;
     assert!(bench.append(11));
@@ -334,7 +334,7 @@ fn a_stalled_background_disk_task_causes_a_transfer() {
             matches!(c, Command::Send { message: PeerMessage::Core(Message::HandOver { to: Some(_), .. }), .. })
         })
     };
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.advance(300);
     let mut proceed = |task: Option<u64>| {
         bench.handle(Event::DiskTask(task));
@@ -356,7 +356,7 @@ fn a_stalled_background_disk_task_causes_a_transfer() {
 
 #[test]
 fn a_paused_process_does_not_report_a_stalled_disk() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.advance(300);
     bench.hold_disk = true;
     assert!(bench.append(11));
@@ -372,7 +372,7 @@ fn a_paused_process_does_not_report_a_stalled_disk() {
 #[test]
 fn a_primary_elect_with_a_full_or_stalled_disk_abandons_its_term() {
     let elected = || {
-        let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |b| b.hold_disk = true);
+        let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, |b| b.hold_disk = true);
         assert!(bench.leads());
         bench
     };

@@ -2,12 +2,12 @@
 
 use crate::rules::bench::{Bench, election, holds, manifest, node, primary, process, replica, run, start, welcome};
 use netsy_api::ids::{LogIndex, Session, Term};
+use netsy_mutants::Mutant;
 use netsy_protocol::boot::Boot;
 use netsy_protocol::command::{Command, Note};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{Event, StreamId};
 use netsy_protocol::message::{Message, PeerMessage, ToPrimary};
-use netsy_protocol::mutant::Mutant;
 use netsy_protocol::witness::{Stamp, WitnessMessage};
 
 fn stamp(n: u8, number: u64) -> Stamp {
@@ -59,9 +59,9 @@ impl Bench {
 }
 
 /// n0 is unregistered and follows n1.
-fn unregistered(mutant: Option<Mutant>) -> Bench {
-    let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-        bench.engine = Engine::boot(bench.now, Boot { unregistered: Some(1), mutant, ..start(&[(1, 10)], 10).into() });
+fn unregistered() -> Bench {
+    let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, |bench| {
+        bench.engine = Engine::boot(bench.now, Boot { unregistered: Some(1), ..start(&[(1, 10)], 10).into() });
         bench.bucket_down = true;
     });
     bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
@@ -71,8 +71,8 @@ fn unregistered(mutant: Option<Mutant>) -> Bench {
 
 #[test]
 fn an_unregistered_voter_acknowledges_once_it_is_counted_and_promises_once_it_is_registered() {
-    holds(Mutant::UnregisteredCounts, |mutant| {
-        let mut bench = unregistered(mutant);
+    holds(Mutant::UnregisteredCounts, || {
+        let mut bench = unregistered();
         let mut votes = vec![];
         bench.witness(1, store(0, 1, vec![]));
         bench.message(1, Message::Confirm { term: Term(5), round: 1 });
@@ -94,8 +94,8 @@ fn an_unregistered_voter_acknowledges_once_it_is_counted_and_promises_once_it_is
 
 #[test]
 fn a_commit_quorum_of_other_voters_must_store_the_stamp() {
-    holds(Mutant::WitnessesItself, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::WitnessesItself, || {
+        let mut bench = primary();
         bench.start_unregistered(1, 1);
         bench.append(11);
         bench.receipt(1, 1, 11);
@@ -105,8 +105,8 @@ fn a_commit_quorum_of_other_voters_must_store_the_stamp() {
 
 #[test]
 fn two_unregistered_voters_cannot_witness_each_other() {
-    holds(Mutant::UnregisteredWitness, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::UnregisteredWitness, || {
+        let mut bench = primary();
         bench.start_unregistered(1, 1);
         bench.start_unregistered(2, 2);
         !bench.stored(2, stamp(1, 1), false) && !bench.stored(1, stamp(2, 2), false)
@@ -115,7 +115,7 @@ fn two_unregistered_voters_cannot_witness_each_other() {
 
 #[test]
 fn a_counted_voter_witnesses_the_next_one() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.start_unregistered(1, 1);
     assert!(bench.stored(2, stamp(1, 1), true));
     bench.start_unregistered(2, 2);
@@ -124,8 +124,8 @@ fn a_counted_voter_witnesses_the_next_one() {
 
 #[test]
 fn a_witness_responds_once_the_stamp_is_durable_unless_it_promised_a_later_term() {
-    holds(Mutant::WitnessBelowPromise, |mutant| {
-        let (mut bench, _) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
+    holds(Mutant::WitnessBelowPromise, || {
+        let (mut bench, _) = replica(&[(1, 10)], 10, 10, run(1, 10), 10);
         bench.hold_disk = true;
         assert_eq!(bench.witness(1, store(2, 1, vec![])), []);
         assert_eq!(bench.stored_stamps(), Some(vec![stamp(2, 1)]));
@@ -139,8 +139,8 @@ fn a_witness_responds_once_the_stamp_is_durable_unless_it_promised_a_later_term(
 
 #[test]
 fn a_stamped_process_learns_the_other_stamps_but_none_of_another_process_of_its_node() {
-    holds(Mutant::StampsStayForgotten, |mutant| {
-        let mut bench = unregistered(mutant);
+    holds(Mutant::StampsStayForgotten, || {
+        let mut bench = unregistered();
         bench.witness(1, WitnessMessage::Store { stamp: stamp(0, 9), session: Session(1), known: vec![] });
         bench.witness(1, store(2, 3, vec![stamp(0, 2)]));
         assert_eq!(bench.stored_stamps(), Some(vec![stamp(2, 3)]));
@@ -151,9 +151,9 @@ fn a_stamped_process_learns_the_other_stamps_but_none_of_another_process_of_its_
 
 #[test]
 fn an_election_ignores_a_promise_without_the_newest_stamp() {
-    holds(Mutant::StampsIgnored, |mutant| {
+    holds(Mutant::StampsIgnored, || {
         // With `quorum` 1 and four voters, an election needs three promises.
-        let mut bench = election(mutant, 1, &[(1, 10)], &[]);
+        let mut bench = election(1, &[(1, 10)], &[]);
         let election = bench.seen.iter().find_map(|command| match command {
             Command::Send { message: PeerMessage::Core(Message::PromiseAsk { election, .. }), .. } => Some(*election),
             _ => None,
@@ -176,7 +176,7 @@ fn an_election_ignores_a_promise_without_the_newest_stamp() {
 
 #[test]
 fn only_a_database_that_lacks_its_stamp_is_rebuilt() {
-    let mut bench = unregistered(None);
+    let mut bench = unregistered();
     bench.witness(1, store(0, 1, vec![]));
     for (number, is_backup) in [(1, false), (2, true)] {
         bench.witness(2, WitnessMessage::Superseded(stamp(0, number)));
@@ -186,8 +186,8 @@ fn only_a_database_that_lacks_its_stamp_is_rebuilt() {
 
 #[test]
 fn a_change_waits_for_the_upload_of_what_an_unregistered_voter_acknowledged() {
-    holds(Mutant::WitnessesSurviveChange, |mutant| {
-        let mut bench = primary(mutant);
+    holds(Mutant::WitnessesSurviveChange, || {
+        let mut bench = primary();
         bench.start_unregistered(1, 1);
         bench.stored(2, stamp(1, 1), true);
         bench.hold_uploads = true;
@@ -205,7 +205,7 @@ fn a_change_waits_for_the_upload_of_what_an_unregistered_voter_acknowledged() {
 
 #[test]
 fn a_voter_that_stops_as_an_outage_begins_starts_no_change() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.now += 200;
     bench.bucket_down = true;
     bench.message(2, Message::Leave { process: process(2) });
@@ -219,7 +219,7 @@ fn a_voter_that_stops_as_an_outage_begins_starts_no_change() {
 
 #[test]
 fn a_returning_voter_receives_its_stamp() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.start_unregistered(1, 1);
     bench.hello(1, 3, &[(1, 10)], false);
     assert_eq!(bench.witness_messages[0], (node(1), WitnessMessage::Superseded(stamp(1, 1))));
@@ -227,7 +227,7 @@ fn a_returning_voter_receives_its_stamp() {
 
 #[test]
 fn a_bucket_that_responds_only_briefly_revokes_no_witnesses() {
-    let mut bench = primary(None);
+    let mut bench = primary();
     bench.start_unregistered(1, 1);
     bench.stored(2, stamp(1, 1), true);
     bench.bucket_down = true;

@@ -7,9 +7,9 @@ use crate::telemetry::conditions::{Kind, Occurrence};
 use bytes::Bytes;
 use futures::future::{join_all, select_ok};
 use netsy_api::ids::NodeId;
+use netsy_mutants::{Mutant, is_mutant};
 use netsy_net::tls::PeerTls;
 use netsy_peer::{ForwardReply, Remote};
-use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 
 /// Long enough that a busy peer does not look unreachable.
@@ -96,7 +96,7 @@ async fn check_peers(dialer: Dialer<'_>) {
 }
 
 fn reports_unreconnectable_peers() -> bool {
-    !is_mutant("HidesUnreconnectablePeer")
+    !is_mutant(Mutant::HidesUnreconnectablePeer)
 }
 
 fn is_still_connected(node: &Components, peer: &Remote) -> bool {

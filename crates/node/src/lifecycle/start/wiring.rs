@@ -406,14 +406,7 @@ fn stored_boot(
     let delegation_note = db.note(DELEGATION_NOTE)?.unwrap_or_default();
     let delegation = decode_record(&delegation_note).map_err(|error| invalid(DELEGATION_NOTE, error))?;
 
-    Ok(Boot {
-        stamps,
-        delegation,
-        #[cfg(feature = "simulation")]
-        mutant: netsy_runtime::simulation::current()
-            .and_then(|simulator| netsy_protocol::mutant::Mutant::named(simulator.mutant()?)),
-        ..start.into()
-    })
+    Ok(Boot { stamps, delegation, ..start.into() })
 }
 
 fn settings(config: &NodeConfig) -> Settings {

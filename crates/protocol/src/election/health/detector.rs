@@ -187,7 +187,7 @@ impl HealthHandler<'_> {
             return Some(Fault::needs_other_node(HAS_LEFT));
         }
 
-        let leads_term = primary.term == manifest.term && !primary.promised_later_term(self.log, self.config);
+        let leads_term = primary.term == manifest.term && !primary.promised_later_term(self.log);
         if leads_term {
             return None;
         }
@@ -385,7 +385,7 @@ impl HealthHandler<'_> {
             return true;
         }
 
-        let candidates = Candidates { manifest, nodes: self.nodes, mutant: self.config.mutant };
+        let candidates = Candidates { manifest, nodes: self.nodes };
         let reports = self.peers.fresh_reports(self.now, self.config.heartbeat_timeout());
         let mut running = reports.map(|report| &report.process).chain([&self.config.me]);
         running.any(|process| candidates.contains(&process.voter()))

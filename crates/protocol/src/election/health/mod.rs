@@ -11,7 +11,6 @@ use crate::lifecycle::Lifecycle;
 use crate::manifest_view::ManifestView;
 use crate::membership::registry::Registry;
 use crate::message::{Message, NodeReport};
-use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::Outbox;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
@@ -19,6 +18,7 @@ use crate::replication::replica::Replica;
 use crate::status::QuorumLost;
 use detector::{HearsResponse, Suspected, Suspicion, Verdict};
 use netsy_api::ids::{Incarnation, NodeId, Term};
+use netsy_mutants::{Mutant, is_mutant};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the Elector leaves another node's election alone.
@@ -105,8 +105,8 @@ impl Peers {
     }
 
     /// R33: the nodes that lately could not upload. Their promises do not show that, if their other requests succeed.
-    pub(crate) fn failed_uploaders(&self, now: Millis, mutant: Option<Mutant>) -> BTreeSet<NodeId> {
-        if is_mutant!(mutant, FailedUploaderForgotten) {
+    pub(crate) fn failed_uploaders(&self, now: Millis) -> BTreeSet<NodeId> {
+        if is_mutant(Mutant::FailedUploaderForgotten) {
             return BTreeSet::new();
         }
         let recent = self.failed_uploaders.iter().filter(|(_, at)| now < **at + FAILED_UPLOADER_TTL);

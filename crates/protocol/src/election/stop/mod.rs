@@ -358,7 +358,7 @@ impl Engine {
         let stops_as_voter = self.lifecycle.is_stopping() && self.config.keeps_vote;
         let can_upload = !self.promised_later_term() && !self.lacks_bucket() && !primary.are_uploads_failing(self.now);
         let is_behind = primary.unuploaded_after().is_some();
-        stops_as_voter && can_upload && is_behind && uploads_before_exit(self.config.mutant)
+        stops_as_voter && can_upload && is_behind && uploads_before_exit()
     }
 
     /// Takes the next step toward leaving the cluster, in a shutdown that began `waited` ago.
@@ -540,7 +540,7 @@ impl Engine {
 
         // R21: this node may later resume the cluster without the bucket, so its disk needs the whole log too.
         let is_log_in_bucket = primary.uploaded >= end && primary.committed() >= end;
-        let is_log_on_disk = may_empty_voters(&self.log, self.config.mutant);
+        let is_log_on_disk = may_empty_voters(&self.log);
         if !is_log_in_bucket || !is_log_on_disk {
             return;
         }

@@ -1,43 +1,5 @@
-//! Deliberately broken variants of the rules, for the simulator to catch.
-//!
-//! To add one, list it below. Then put its switch in a short function that decides only that rule: after the real rule
-//! if the function is one expression, otherwise in an early return above it. Here that function takes the active mutant
-//! as an argument and tests it with `is_mutant!`; the other crates use `netsy_runtime::simulation::is_mutant`. The code
-//! that does the work calls the function, and has no switch. A test in `testing/sim` checks that.
+//! Every mutant, with the rule that it breaks.
 
-/// `is_mutant!(active, Name)`: whether the `Option<Mutant>` is the mutant of that name. Always false without the
-/// feature.
-macro_rules! is_mutant {
-    ($active:expr, $name:ident) => {{
-        #[cfg(feature = "mutants")]
-        {
-            $active == Some($crate::mutant::Mutant::$name)
-        }
-        #[cfg(not(feature = "mutants"))]
-        {
-            $crate::mutant::is_none($active, stringify!($name))
-        }
-    }};
-}
-pub(crate) use is_mutant;
-
-/// Without the feature there are no mutants, so an `Option<Mutant>` is always `None` and takes no space.
-#[cfg(not(feature = "mutants"))]
-#[derive(Clone, Copy, Debug)]
-pub enum Mutant {
-    /// Breaks no rule. It lets a unit test show that the invariants are not checked under a mutant.
-    #[cfg(test)]
-    NoSeal,
-}
-
-/// Always false. The name argument keeps clippy from flagging a condition on two mutants as a duplicate.
-#[cfg(not(feature = "mutants"))]
-#[inline(always)]
-pub(crate) const fn is_none(_active: Option<Mutant>, _name: &str) -> bool {
-    false
-}
-
-#[cfg(feature = "mutants")]
 macro_rules! mutants {
     ($($name:ident $text:literal;)*) => {
         /// A deliberately broken variant of one rule.
@@ -49,16 +11,10 @@ macro_rules! mutants {
         impl Mutant {
             /// Every mutant, with its name and description.
             pub const ALL: &[(Mutant, &str, &str)] = &[$((Mutant::$name, stringify!($name), $text),)*];
-
-            /// The mutant of this name.
-            pub fn named(name: &str) -> Option<Self> {
-                Self::ALL.iter().find(|(_, known, _)| *known == name).map(|(mutant, ..)| *mutant)
-            }
         }
     };
 }
 
-#[cfg(feature = "mutants")]
 mutants! {
     ResumeTerm "R1: a restarted process resumes the term the manifest gives its node";
     ActsUnread "R1: a process acts in a term that another node reported, using its cached manifest";
