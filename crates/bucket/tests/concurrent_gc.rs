@@ -16,7 +16,7 @@ use netsy_bucket::snapshot::restore::restore;
 use netsy_bucket::snapshot::{CheckedSnapshot, SnapshotOptions, WriteError, check_snapshot, write_snapshot};
 use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
 use netsy_bucket::upkeep::merge::{MergePolicy, merge_all};
-use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, layout};
+use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Version, layout};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -123,10 +123,6 @@ impl Bucket for FlakyBucket {
             self.late.lock().unwrap().push((at, Late::Delete(key.to_string())));
         }
         Ok(())
-    }
-
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        self.inner.upload(key).await
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {

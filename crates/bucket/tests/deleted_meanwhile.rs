@@ -18,7 +18,7 @@ use netsy_bucket::snapshot::restore::{CaughtUp, RestoreError, RestoreSink, SinkE
 use netsy_bucket::snapshot::{CheckedSnapshot, SnapshotOptions, write_snapshot};
 use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
 use netsy_bucket::upkeep::merge::{MergePolicy, merge_all};
-use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, layout};
+use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Version, layout};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -101,10 +101,6 @@ impl Bucket for InterleavingBucket {
 
     async fn delete(&self, key: &str) -> Result<()> {
         self.inner.delete(key).await
-    }
-
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        self.inner.upload(key).await
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {

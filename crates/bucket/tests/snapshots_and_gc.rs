@@ -431,9 +431,6 @@ async fn a_conflict_with_a_deleted_chunk_is_reported_as_deleted() {
         async fn delete(&self, key: &str) -> netsy_objects::Result<()> {
             self.0.delete(key).await
         }
-        async fn upload(&self, key: &str) -> netsy_objects::Result<Box<dyn netsy_objects::Upload>> {
-            self.0.upload(key).await
-        }
         async fn download(&self, key: &str) -> netsy_objects::Result<Option<netsy_objects::Download>> {
             self.0.download(key).await
         }

@@ -193,19 +193,6 @@ impl fmt::Debug for Download {
     }
 }
 
-/// A streaming write.
-///
-/// Nothing is visible under the key before [`Upload::finish`]. Dropping the upload leaves the key unchanged.
-#[async_trait]
-pub trait Upload: Send {
-    /// Accepts any amount. Buffers at most one part (a few MiB), and waits while the store is behind.
-    async fn write(&mut self, bytes: Bytes) -> Result<()>;
-    /// Publishes the object atomically.
-    async fn finish(self: Box<Self>) -> Result<()>;
-    /// Discards the data uploaded so far.
-    async fn abort(self: Box<Self>) -> Result<()>;
-}
-
 /// A bucket, or the part of one under `storage.key_prefix`. Keys are relative to that prefix.
 ///
 /// A key is at most [`KEY_BYTES_MAX`] bytes of `/`-separated segments; a segment is one
@@ -253,10 +240,6 @@ pub trait Bucket: Send + Sync + fmt::Debug {
         }
         Ok(())
     }
-
-    /// Starts an unconditional streaming write, which replaces any existing object. Only for keys that are
-    /// content-addressed or never written twice.
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>>;
 
     /// Starts a streaming read; `None` if there is no object.
     async fn download(&self, key: &str) -> Result<Option<Download>>;

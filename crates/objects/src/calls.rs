@@ -12,8 +12,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged, Upload,
-    Version,
+    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged, Version,
 };
 use crate::bucket_traits::BucketTraits;
 use crate::outage::Outage;
@@ -372,21 +371,6 @@ impl Bucket for CountedBucket {
         done
     }
 
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        let began = Instant::now();
-        let kind = ObjectKind::of(key);
-        match self.inner.upload(key).await {
-            Ok(inner) => {
-                let metrics = self.metrics.clone();
-                Ok(Box::new(CountedUpload { inner, written: UploadStats { metrics, kind, began, bytes: 0 } }))
-            }
-            Err(error) => {
-                drop(Call { counts: &self.metrics.of(kind).writes, began, end: error.kind.into() });
-                Err(error)
-            }
-        }
-    }
-
     /// Counted when the download starts, with the object's full size.
     async fn download(&self, key: &str) -> Result<Option<Download>> {
         self.read(key, self.inner.download(key), |download| usize::try_from(download.size).unwrap_or(usize::MAX)).await
@@ -422,48 +406,5 @@ impl Bucket for CountedBucket {
 
     fn endpoint(&self) -> String {
         self.inner.endpoint()
-    }
-}
-
-/// A streamed write whose outcome is counted.
-struct CountedUpload {
-    inner: Box<dyn Upload>,
-    written: UploadStats,
-}
-
-struct UploadStats {
-    metrics: Arc<BucketMetrics>,
-    kind: ObjectKind,
-    began: Instant,
-    bytes: usize,
-}
-
-impl UploadStats {
-    fn ended(&self, done: &Result<()>) {
-        let counted = Call { counts: &self.metrics.of(self.kind).writes, began: self.began, end: CallOutcome::Unknown };
-        match done {
-            Ok(()) => counted.ended_with(CallOutcome::Success, self.bytes),
-            Err(error) => counted.ended(error.kind.into()),
-        }
-    }
-}
-
-/// An upload that is never finished leaves the key unchanged, and is not counted.
-#[async_trait]
-impl Upload for CountedUpload {
-    async fn write(&mut self, bytes: Bytes) -> Result<()> {
-        self.written.bytes += bytes.len();
-        self.inner.write(bytes).await
-    }
-
-    async fn finish(self: Box<Self>) -> Result<()> {
-        let Self { inner, written } = *self;
-        let done = inner.finish().await;
-        written.ended(&done);
-        done
-    }
-
-    async fn abort(self: Box<Self>) -> Result<()> {
-        self.inner.abort().await
     }
 }

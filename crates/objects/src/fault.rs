@@ -12,8 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::bucket::{
-    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload,
-    Version,
+    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Version,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +22,6 @@ pub enum BucketOp {
     Swap,
     List,
     Delete,
-    Upload,
     Download,
 }
 
@@ -214,11 +212,6 @@ impl Bucket for FaultBucket {
         let name = key.to_string();
         let work = |inner: Arc<dyn Bucket>| async move { inner.delete(&name).await };
         self.write(BucketOp::Delete, "delete", key, (), work).await
-    }
-
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        self.before_read(BucketOp::Upload, "upload", key).await?;
-        self.inner.upload(key).await
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {

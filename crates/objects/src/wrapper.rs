@@ -1,6 +1,6 @@
 //! Buckets that forward every request to another one, after a hook.
 
-use crate::bucket::{Bucket, Result, Upload};
+use crate::bucket::{Bucket, Result};
 
 /// What a wrapping bucket adds to the one that it wraps. [`forward_requests`] makes it a [`Bucket`].
 pub(crate) trait Wrapper {
@@ -9,10 +9,6 @@ pub(crate) trait Wrapper {
     /// Runs before each request, which an error keeps from being sent.
     fn before(&self, _op: &'static str, _key: &str) -> impl Future<Output = Result<()>> + Send {
         std::future::ready(Ok(()))
-    }
-
-    fn wrap_upload(&self, upload: Box<dyn Upload>) -> Box<dyn Upload> {
-        upload
     }
 }
 
@@ -63,11 +59,6 @@ macro_rules! forward_requests {
                 async fn delete_many(&self, keys: &[String]) -> Result<()> {
                     self.before("delete", keys.first().map_or("", String::as_str)).await?;
                     self.inner().delete_many(keys).await
-                }
-
-                async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-                    self.before("upload", key).await?;
-                    Ok(self.wrap_upload(self.inner().upload(key).await?))
                 }
 
                 async fn download(&self, key: &str) -> Result<Option<Download>> {

@@ -1,7 +1,6 @@
 //! The conformance suite against the fake stores, through the real providers.
 
 use crate::common;
-use crate::timing::eventually;
 
 use bytes::Bytes;
 use common::fake::{config, start};
@@ -14,19 +13,12 @@ async fn fake_s3_conforms() {
     let (fake, buckets) = start(Dialect::S3).await;
     common::conforms(buckets.data, Effort::FULL, Versions::OfContent).await;
     assert!(fake.calls(&Calls::new(Op::List, "log/")) > 10, "2,500 keys took no pages");
-    no_upload_left(&fake).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fake_gcs_conforms() {
-    let (fake, buckets) = start(Dialect::Gcs).await;
+    let (_fake, buckets) = start(Dialect::Gcs).await;
     common::conforms(buckets.data, Effort::FULL, Versions::Unique).await;
-    no_upload_left(&fake).await;
-}
-
-/// Waits for dropped uploads to be aborted, which happens in the background.
-async fn no_upload_left(fake: &FakeStore) {
-    eventually("every upload to be completed or aborted", || fake.open_uploads() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,13 +44,9 @@ async fn every_object_creation_names_the_customer_managed_key() {
         let CreateOutcome::Created(version) = created else { panic!("it was there") };
         buckets.control.swap("one", Some(&version), Bytes::from_static(b"2")).await.unwrap();
         assert!(buckets.data.get("one").await.unwrap().is_some());
-        // A multipart upload names the key once, when it starts.
-        let mut upload = buckets.data.upload("two").await.unwrap();
-        upload.write(vec![0; 9 << 20].into()).await.unwrap();
-        upload.finish().await.unwrap();
         buckets.data.list("", None, 10).await.unwrap();
         buckets.data.delete("one").await.unwrap();
-        let named = [Op::Put, Op::Put, Op::Part].map(|op| (op, "projects/p/keys/k".to_string()));
+        let named = [Op::Put, Op::Put].map(|op| (op, "projects/p/keys/k".to_string()));
         assert_eq!(fake.customer_keys(), named, "{dialect:?}");
     }
 }

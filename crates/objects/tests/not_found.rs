@@ -14,12 +14,6 @@ use netsy_objects::{Bucket, BucketConfig, BucketError, Version, open};
 
 const TRAEFIK: &str = "404 page not found\n";
 
-async fn upload(bucket: &dyn Bucket, bytes: usize) -> Result<(), BucketError> {
-    let mut upload = bucket.upload("key").await?;
-    upload.write(vec![0; bytes].into()).await?;
-    upload.finish().await
-}
-
 /// Makes every kind of call, and expects each to fail.
 async fn errors(bucket: &dyn Bucket) -> Vec<BucketError> {
     vec![
@@ -31,8 +25,6 @@ async fn errors(bucket: &dyn Bucket) -> Vec<BucketError> {
         bucket.create("key", Bytes::new()).await.unwrap_err(),
         bucket.swap("key", Some(&Version::new("1")), Bytes::new()).await.unwrap_err(),
         bucket.delete("key").await.unwrap_err(),
-        upload(bucket, 1).await.unwrap_err(),
-        upload(bucket, 9 << 20).await.unwrap_err(),
     ]
 }
 

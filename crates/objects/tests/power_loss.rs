@@ -14,7 +14,7 @@ use netsy_objects::fs_ops::FsOps;
 use netsy_objects::{Bucket, BucketConfig, CreateOutcome, SwapOutcome, open_over};
 use parking_lot::Mutex;
 
-const KEYS: [&str; 6] = ["cluster.json", "log/1", "log/2", "nodes/a/deep.json", "part/x", "part/y"];
+const KEYS: [&str; 5] = ["cluster.json", "log/1", "log/2", "nodes/a/deep.json", "part/y"];
 /// The keys that the history also deletes.
 const DELETED: [&str; 2] = ["nodes/a/deep.json", "part/y"];
 const SEEDS_PER_CUT: u64 = 6;
@@ -43,17 +43,6 @@ async fn history(b: &dyn Bucket, promised: &Mutex<Acknowledged>) -> Option<&'sta
         let Ok(SwapOutcome::Swapped(_)) = swapped else { return Some("cluster.json") };
         promise("cluster.json", Some(body));
     }
-    let upload = async |body: &'static str| {
-        let mut upload = b.upload("part/x").await?;
-        upload.write(Bytes::from_static(body.as_bytes())).await?;
-        upload.finish().await
-    };
-    for body in ["x1", "x2"] {
-        if upload(body).await.is_err() {
-            return Some("part/x");
-        }
-        promise("part/x", Some(body));
-    }
     // This empties a directory, which is removed too.
     if b.delete("nodes/a/deep.json").await.is_err() {
         return Some("nodes/a/deep.json");
@@ -77,7 +66,6 @@ fn bodies(key: &str) -> &'static [&'static str] {
         "log/1" => &["l1"],
         "log/2" => &["l2"],
         "nodes/a/deep.json" => &["n1", "n2"],
-        "part/x" => &["x1", "x2"],
         _ => &["y1"],
     }
 }
@@ -193,11 +181,6 @@ async fn large_objects_are_synced_incrementally() {
     let bucket = bucket(&fs, &BucketConfig::file(dir.path())).await.expect("a bucket");
     let body = Bytes::from(vec![7; 4 * MIB]);
     assert!(matches!(bucket.create("log/1", body.clone()).await, Ok(CreateOutcome::Created(_))));
-    let mut upload = bucket.upload("part/x").await.expect("an upload");
-    for _ in 0..64 {
-        upload.write(body.slice(..MIB / 16)).await.expect("a write");
-    }
-    upload.finish().await.expect("the end");
     assert!(fs.unsynced_max() <= MIB / 2, "{} bytes at once", fs.unsynced_max());
 }
 

@@ -459,33 +459,6 @@ async fn reads_survive_interruptions() {
     .await;
 }
 
-#[tokio::test]
-async fn streaming_uploads_survive_interruptions() {
-    ignore_stalls();
-    on_every_dialect(async |fake, bucket| {
-        let bytes: Vec<u8> = (0..20_000_000_u32).map(|n| (n % 239) as u8).collect();
-        for (n, (op, kind)) in [
-            (Op::Part, FaultKind::StatusBefore(503)),
-            (Op::Part, FaultKind::CloseAfter),
-            (Op::Complete, FaultKind::StatusBefore(503)),
-            (Op::Complete, FaultKind::StatusAfter(500)),
-            (Op::Complete, FaultKind::CloseAfter),
-        ]
-        .into_iter()
-        .enumerate()
-        {
-            let key = format!("part-{n}");
-            let hits = fake.inject(Fault::new(Calls::new(op, &key), kind.clone()).once());
-            let mut upload = bucket.upload(&key).await.unwrap();
-            upload.write(bytes.clone().into()).await.unwrap();
-            upload.finish().await.unwrap_or_else(|e| panic!("{op:?} {kind:?}: {e}"));
-            assert_eq!(hits.hits(), 1);
-            assert!(fake.object(&key).unwrap() == bytes, "{op:?} {kind:?}");
-        }
-    })
-    .await;
-}
-
 /// Injects every fault into every write of a short history. The final state must be the same.
 #[tokio::test]
 async fn any_fault_on_any_write_gives_the_same_final_state() {

@@ -31,8 +31,3 @@ pub(crate) fn listing(page: &[(String, Stored)], more: bool) -> String {
     let marker = page.last().filter(|_| more).map(|(key, _)| format!("after:{}", escape(key))).unwrap_or_default();
     format!("{xml}</Blobs><NextMarker>{marker}</NextMarker></EnumerationResults>")
 }
-
-/// The ids in a Put Block List body, in order.
-pub(crate) fn block_ids(body: &str) -> impl Iterator<Item = &str> {
-    body.split("<Uncommitted>").skip(1).filter_map(|rest| rest.split('<').next())
-}

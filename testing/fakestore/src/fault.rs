@@ -15,10 +15,6 @@ pub enum Op {
     Put,
     Delete,
     List,
-    /// Starting, filling or aborting a multipart upload.
-    Part,
-    /// Completing a multipart upload.
-    Complete,
 }
 
 /// Selects calls by operation and key.

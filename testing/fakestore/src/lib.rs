@@ -89,7 +89,7 @@ impl FakeStore {
         self.state.faults.clear();
     }
 
-    /// Responds with 403 to every `op` of this S3 access key. [`Op::Put`] includes multipart uploads.
+    /// Responds with 403 to every `op` of this S3 access key.
     pub fn deny(&self, access_key: &str, op: Op) {
         self.state.rights.lock().deny(access_key, op);
     }
@@ -170,11 +170,6 @@ impl FakeStore {
 
     pub fn remove_object(&self, key: &str) {
         self.state.objects.lock().remove(key);
-    }
-
-    /// Multipart uploads neither completed nor aborted.
-    pub fn open_uploads(&self) -> usize {
-        self.state.objects.lock().open_uploads()
     }
 
     /// Refuses the S3 calls that name another access key. It does not check their signatures.

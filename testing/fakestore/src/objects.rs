@@ -1,6 +1,6 @@
 //! The stored objects and their conditional writes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
@@ -68,11 +68,7 @@ pub(crate) enum Refusal {
 pub(crate) struct Objects {
     dialect: Dialect,
     objects: BTreeMap<String, Stored>,
-    uploads: HashMap<String, BTreeMap<u32, Bytes>>,
     last_generation: u64,
-    last_upload: u64,
-    /// Azure's uncommitted blocks, by id.
-    pub blocks: HashMap<String, Bytes>,
     pub write_interval: Duration,
     pub throttled: u64,
     pub shuffled: bool,
@@ -83,10 +79,7 @@ impl Objects {
         Objects {
             dialect,
             objects: BTreeMap::new(),
-            uploads: HashMap::new(),
             last_generation: 1_700_000_000_000_000,
-            last_upload: 0,
-            blocks: HashMap::new(),
             write_interval: Duration::ZERO,
             throttled: 0,
             shuffled: false,
@@ -161,33 +154,6 @@ impl Objects {
         let mut found = ranked.range((start.map(rank), Bound::Unbounded));
         let page = found.by_ref().take(limit).map(|(_, &(key, object))| (key.clone(), object.clone())).collect();
         (page, found.next().is_some())
-    }
-
-    pub fn start_upload(&mut self) -> String {
-        self.last_upload += 1;
-        let id = format!("upload-{}", self.last_upload);
-        self.uploads.insert(id.clone(), BTreeMap::new());
-        id
-    }
-
-    pub fn put_part(&mut self, upload: &str, number: u32, bytes: Bytes) -> Option<String> {
-        let tag = e_tag(self.dialect, &bytes);
-        self.uploads.get_mut(upload)?.insert(number, bytes);
-        Some(tag)
-    }
-
-    pub fn complete_upload(&mut self, key: &str, upload: &str) -> Option<Stored> {
-        let parts = self.uploads.remove(upload)?;
-        let whole = parts.values().map(|part| &part[..]).collect::<Vec<_>>().concat();
-        Some(self.put(key, whole.into()))
-    }
-
-    pub fn abort_upload(&mut self, upload: &str) -> bool {
-        self.uploads.remove(upload).is_some()
-    }
-
-    pub fn open_uploads(&self) -> usize {
-        self.uploads.len()
     }
 }
 

@@ -39,11 +39,10 @@ impl Rights {
     pub fn admit(&mut self, authorization: &str, call: &Call) -> bool {
         let Some((_, scope)) = authorization.split_once("Credential=") else { return true };
         let access_key = scope.split('/').next().unwrap_or_default();
-        let op = if matches!(call.op, Op::Part | Op::Complete) { Op::Put } else { call.op };
 
-        let is_denied = self.denied.iter().any(|(key, denied)| key == access_key && *denied == op);
+        let is_denied = self.denied.iter().any(|(key, denied)| key == access_key && *denied == call.op);
         if is_denied {
-            self.denials.push(Denial { access_key: access_key.to_owned(), op, key: call.key.clone() });
+            self.denials.push(Denial { access_key: access_key.to_owned(), op: call.op, key: call.key.clone() });
         }
         !is_denied
     }

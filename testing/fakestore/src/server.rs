@@ -216,10 +216,6 @@ impl PendingCall {
             Op::Put => self.put().await,
             Op::Delete => self.delete(),
             Op::List => self.list(),
-            Op::Part if is_azure => self.put_block(),
-            Op::Complete if is_azure => self.put_block_list(),
-            Op::Part => self.part(),
-            Op::Complete => self.complete(),
         };
         if *self.state.versioning.lock()
             && let Some(generation) = response.headers().get("x-goog-generation").cloned()
@@ -310,55 +306,6 @@ impl PendingCall {
         match self.state.dialect {
             Dialect::Azure => xml(StatusCode::OK, azure::listing(&page, more)),
             _ => xml(StatusCode::OK, wire::listing(&self.call.bucket, &page, more)),
-        }
-    }
-
-    fn put_block(&self) -> HttpResponse {
-        let id = self.call.query.get("blockid").cloned().unwrap_or_default();
-        self.state.objects.lock().blocks.insert(id, self.body.clone());
-        finish(Response::builder().status(StatusCode::CREATED), Bytes::new())
-    }
-
-    fn put_block_list(&self) -> HttpResponse {
-        let mut objects = self.state.objects.lock();
-        let blocks: Option<Vec<Bytes>> =
-            azure::block_ids(&String::from_utf8_lossy(&self.body)).map(|id| objects.blocks.remove(id)).collect();
-        match blocks {
-            Some(blocks) => finish(versioned(&objects.put(&self.call.key, blocks.concat().into())), Bytes::new()),
-            None => status(StatusCode::BAD_REQUEST, "InvalidBlockList"),
-        }
-    }
-
-    fn part(&self) -> HttpResponse {
-        let query = &self.call.query;
-        let upload = query.get("uploadId").map(String::as_str).unwrap_or_default();
-        let mut objects = self.state.objects.lock();
-        match self.method {
-            Method::POST => {
-                xml(StatusCode::OK, wire::upload_started(&self.call.bucket, &self.call.key, &objects.start_upload()))
-            }
-            Method::DELETE if objects.abort_upload(upload) => {
-                finish(Response::builder().status(StatusCode::NO_CONTENT), Bytes::new())
-            }
-            Method::PUT => match query.get("partNumber").and_then(|n| n.parse().ok()) {
-                None => status(StatusCode::BAD_REQUEST, "InvalidArgument"),
-                Some(number) => match objects.put_part(upload, number, self.body.clone()) {
-                    Some(tag) => finish(Response::builder().header("etag", tag), Bytes::new()),
-                    None => status(StatusCode::NOT_FOUND, "NoSuchUpload"),
-                },
-            },
-            _ => status(StatusCode::NOT_FOUND, "NoSuchUpload"),
-        }
-    }
-
-    fn complete(&self) -> HttpResponse {
-        let upload = self.call.query.get("uploadId").map(String::as_str).unwrap_or_default();
-        match self.state.objects.lock().complete_upload(&self.call.key, upload) {
-            None => status(StatusCode::NOT_FOUND, "NoSuchUpload"),
-            Some(stored) => finish(
-                versioned(&stored).header("content-type", "application/xml"),
-                wire::upload_completed(&self.call.key, &stored.e_tag).into(),
-            ),
         }
     }
 }

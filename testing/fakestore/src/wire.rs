@@ -33,19 +33,13 @@ pub(crate) fn parse_call(method: &Method, uri: &Uri) -> Option<Call> {
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
     // Google's client writes the slashes of a key as %2F.
     let (bucket, key) = (decode(bucket), decode(key));
-    let upload = query.contains_key("uploadId");
     let op = match *method {
         _ if bucket.is_empty() => return None,
         Method::GET if key.is_empty() => Op::List,
         _ if key.is_empty() => return None,
         Method::GET | Method::HEAD => Op::Get,
-        Method::PUT | Method::DELETE if upload => Op::Part,
-        Method::PUT if query.contains_key("blockid") => Op::Part,
-        Method::PUT if query.get("comp").is_some_and(|comp| comp == "blocklist") => Op::Complete,
         Method::PUT => Op::Put,
         Method::DELETE => Op::Delete,
-        Method::POST if query.contains_key("uploads") => Op::Part,
-        Method::POST if upload => Op::Complete,
         _ => return None,
     };
     let key = if op == Op::List { query.get("prefix").cloned().unwrap_or_default() } else { key };
@@ -99,22 +93,6 @@ pub(crate) fn listing(bucket: &str, page: &[(String, Stored)], more: bool) -> St
     }
     xml.push_str("</ListBucketResult>");
     xml
-}
-
-pub(crate) fn upload_started(bucket: &str, key: &str, id: &str) -> String {
-    format!(
-        "<InitiateMultipartUploadResult><Bucket>{}</Bucket><Key>{}</Key><UploadId>{id}</UploadId></InitiateMultipartUploadResult>",
-        escape(bucket),
-        escape(key)
-    )
-}
-
-pub(crate) fn upload_completed(key: &str, e_tag: &str) -> String {
-    format!(
-        "<CompleteMultipartUploadResult><Key>{}</Key><ETag>{}</ETag></CompleteMultipartUploadResult>",
-        escape(key),
-        escape(e_tag)
-    )
 }
 
 pub(crate) fn error(code: &str) -> String {

@@ -176,10 +176,6 @@ impl Bucket for MemBucket {
         })
     }
 
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        Err(BucketError::refused("upload", key, "not used by these tests"))
-    }
-
     async fn download(&self, key: &str) -> Result<Option<Download>> {
         Err(BucketError::refused("download", key, "not used by these tests"))
     }

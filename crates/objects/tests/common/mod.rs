@@ -116,7 +116,6 @@ async fn names(b: &dyn Bucket) {
             b.create(bad, body("")).await.unwrap_err(),
             b.swap(bad, Some(&Version::new("v")), body("")).await.unwrap_err(),
             b.delete(bad).await.unwrap_err(),
-            b.upload(bad).await.err().expect("uploaded"),
             b.download(bad).await.unwrap_err(),
         ] {
             assert_eq!(error.kind, ErrorKind::Refused, "{bad:?}: {error}");
@@ -155,37 +154,17 @@ async fn ranges_and_streams(b: &dyn Bucket) {
     assert_eq!(range(500..600).await.len(), 0);
     assert_eq!(range(4..4).await.len(), 0);
 
-    // Three full parts and a remainder, written in unaligned pieces.
-    let all: Vec<u8> = (0..27_000_001_u32).map(|n| (n % 251) as u8).collect();
-    for (key, length) in [("r/none", 0), ("r/small", 1_000), ("r/part", 8 << 20), ("r/large", all.len())] {
-        let mut upload = b.upload(key).await.unwrap();
-        for piece in all[..length].chunks(999_999) {
-            upload.write(Bytes::copy_from_slice(piece)).await.unwrap();
-        }
-        assert!(b.get(key).await.unwrap().is_none(), "{key} is visible before it is finished");
-        upload.finish().await.unwrap();
+    let all: Vec<u8> = (0..9_000_001_u32).map(|n| (n % 251) as u8).collect();
+    for (key, length) in [("r/none", 0), ("r/small", 1_000), ("r/large", all.len())] {
+        let outcome = b.create(key, Bytes::copy_from_slice(&all[..length])).await.unwrap();
+        assert!(matches!(outcome, CreateOutcome::Created(_)), "{key}");
         let download = b.download(key).await.unwrap().unwrap();
         assert_eq!(download.size, length as u64);
         let pieces: Vec<Bytes> = download.body.try_collect().await.unwrap();
         assert!(pieces.concat() == all[..length], "{key} differs");
         assert!(b.get(key).await.unwrap().unwrap().bytes == all[..length], "{key} differs");
     }
-    let mut upload = b.upload("r/small").await.unwrap();
-    upload.write(body("replaced")).await.unwrap();
-    upload.finish().await.unwrap();
-    assert_eq!(&b.get("r/small").await.unwrap().unwrap().bytes[..], b"replaced");
-
-    for (key, drop_it) in [("r/aborted", false), ("r/dropped", true)] {
-        let mut upload = b.upload(key).await.unwrap();
-        upload.write(Bytes::from(all[..(9 << 20)].to_vec())).await.unwrap();
-        if drop_it {
-            drop(upload)
-        } else {
-            upload.abort().await.unwrap()
-        }
-        assert!(b.get(key).await.unwrap().is_none());
-    }
-    b.delete_many(&["r/large", "r/part"].map(String::from)).await.unwrap();
+    b.delete("r/large").await.unwrap();
 }
 
 async fn listing(b: &dyn Bucket, count: usize) {

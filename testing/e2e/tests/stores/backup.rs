@@ -33,8 +33,7 @@ async fn a_backup_goes_from_read_only_s3_to_azure_and_restores_into_gcs() {
     let files = tempfile::tempdir().unwrap();
     let [from, backup, to] = [&s3, &azure, &gcs].map(|store| cluster_file(store, files.path()));
     let forbid_writes = |store: &FakeStore| {
-        [Op::Put, Op::Delete, Op::Part]
-            .map(|op| store.inject(Fault::new(Calls::new(op, "*"), FaultKind::StatusBefore(403))))
+        [Op::Put, Op::Delete].map(|op| store.inject(Fault::new(Calls::new(op, "*"), FaultKind::StatusBefore(403))))
     };
     let s3_writes = forbid_writes(&s3);
     source.command(&["backup", "--config", &from, "--to", &backup]).unwrap();

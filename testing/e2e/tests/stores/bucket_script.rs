@@ -126,7 +126,6 @@ mod suite_stores {
 
         fn assert_only_foreign_objects_remain(&self) {
             assert_eq!(self.store.keys(), self.foreign_keys);
-            assert_eq!(self.store.open_uploads(), 0);
             for key in &self.foreign_keys {
                 assert_eq!(self.store.object(key).unwrap(), key.as_bytes());
             }

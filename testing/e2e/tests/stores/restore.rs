@@ -90,7 +90,6 @@ async fn a_store_with_every_fault() {
             (Op::Get, "*.netsy", FaultKind::FlipBody(70)),
             (Op::List, "*", FaultKind::StatusBefore(500)),
             (Op::Delete, "*", FaultKind::StatusAfter(500)),
-            (Op::Complete, "*", FaultKind::CloseAfter),
         ];
         let mut handles = Vec::new();
         for (nth, (op, pattern, kind)) in faults.iter().enumerate() {

@@ -5,12 +5,12 @@ use super::store::Store;
 use crate::mistakes::Mistake;
 use crate::world::{World, sleep};
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::StreamExt;
 use netsy_objects::bucket::Tagged;
 use netsy_objects::{
-    Bucket, BucketError, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload,
-    Version, layout,
+    Bucket, BucketError, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, SwapOutcome, Version,
+    layout,
 };
 use std::fmt;
 use std::ops::Range;
@@ -210,10 +210,6 @@ impl Bucket for Client {
         futures::future::join_all(deletes).await.into_iter().collect()
     }
 
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        Ok(Box::new(PendingUpload { client: self.clone(), key: key.to_owned(), bytes: BytesMut::new() }))
-    }
-
     async fn download(&self, key: &str) -> Result<Option<Download>> {
         Ok(self.get(key).await?.map(|Object { bytes, version }| Download {
             size: bytes.len() as u64,
@@ -240,28 +236,5 @@ impl Bucket for Client {
 
     fn endpoint(&self) -> String {
         if self.process.state.lock().mistake == Some(Mistake::OtherEndpoint) { "http://other" } else { "" }.to_owned()
-    }
-}
-
-struct PendingUpload {
-    client: Client,
-    key: String,
-    bytes: BytesMut,
-}
-
-#[async_trait]
-impl Upload for PendingUpload {
-    async fn write(&mut self, bytes: Bytes) -> Result<()> {
-        self.bytes.extend_from_slice(&bytes);
-        Ok(())
-    }
-
-    async fn finish(self: Box<Self>) -> Result<()> {
-        let Self { client, key, bytes } = *self;
-        client.write("upload", &key, |store, world, key| Ok(store.put(world, key, bytes.freeze()))).await.map(drop)
-    }
-
-    async fn abort(self: Box<Self>) -> Result<()> {
-        Ok(())
     }
 }

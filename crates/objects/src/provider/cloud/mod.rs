@@ -16,7 +16,6 @@ mod s3;
 mod symptom;
 mod trust;
 mod uplink;
-mod upload;
 mod wire;
 mod xml;
 
@@ -37,11 +36,10 @@ use object_store::{
 
 use self::errors::{NotWritten, classify, classify_conditional, no_object};
 use self::uplink::Uplink;
-use self::upload::CloudUpload;
 use self::wire::{OfProbe, OutcomeSlot};
 use crate::bucket::{
     Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged,
-    Upload, Version, check_key, key_error, untagged,
+    Version, check_key, key_error, untagged,
 };
 use crate::config::{BucketConfig, Provider};
 use crate::layout::OBJECT_BYTES_MAX;
@@ -102,7 +100,7 @@ impl Limits {
         }
     }
 
-    /// The retry settings for reads, listings, deletes and upload parts.
+    /// The retry settings for reads, listings and deletes.
     fn retrying(&self) -> RetryConfig {
         RetryConfig {
             backoff: BackoffConfig {
@@ -340,11 +338,6 @@ impl Bucket for CloudBucket {
             in_flight.push(self.delete_path(key));
         }
         in_flight.try_collect::<()>().await
-    }
-
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        let path = self.path("upload", key)?;
-        Ok(Box::new(CloudUpload::new(Arc::clone(&self.retrying), path, key, self.attributes(), self.policy)))
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {

@@ -31,7 +31,7 @@ pub(super) enum Symptom {
     Retained,
     NoObject,
     NoBucket,
-    /// Something else that a store reports with 404, such as a multipart upload.
+    /// Something else that a store reports with 404.
     NoResource,
     /// A 404 that does not come from an object store.
     Foreign404,
@@ -88,7 +88,7 @@ const CODES: Table = &[
     (Symptom::AccountKeysOff, &["KeyBasedAuthenticationNotPermitted"]),
     (Symptom::Retained, &["RetentionPolicyNotMet", "ObjectUnderActiveHold"]),
     (Symptom::NoObject, &["NoSuchKey", "BlobNotFound"]),
-    (Symptom::NoResource, &["NoSuchUpload", "ResourceNotFound"]),
+    (Symptom::NoResource, &["ResourceNotFound"]),
     (Symptom::NoBucket, &["NoSuchBucket", "ContainerNotFound"]),
     (Symptom::BlobExists, &["BlobAlreadyExists"]),
     (Symptom::BlobLocked, &["LeaseIdMissing", "BlobImmutable"]),

@@ -214,7 +214,7 @@ impl HttpService for Wire {
 
         let mut request = reqwest::Request::new(parts.method.clone(), url);
         *request.headers_mut() = parts.headers;
-        if creates_object(&parts.method, parts.uri.query().unwrap_or_default()) {
+        if parts.method == Method::PUT {
             request.headers_mut().extend(self.object_headers.clone());
         }
         if self.goog_hash && parts.method == Method::PUT {
@@ -332,15 +332,6 @@ fn note_route(metrics: &BucketMetrics, url: &reqwest::Url, proxy: &str) {
         }
         route
     });
-}
-
-/// Whether the request writes an object or starts a multipart upload.
-fn creates_object(method: &Method, query: &str) -> bool {
-    match method.as_str() {
-        "PUT" => !query.contains("uploadId="),
-        "POST" => query.starts_with("uploads"),
-        _ => false,
-    }
 }
 
 async fn error_text(body: IdleTimeoutBody) -> String {

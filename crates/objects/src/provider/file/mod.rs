@@ -29,10 +29,10 @@ use super::fs_ops::FsOps;
 use super::timeout_for;
 use crate::bucket::{
     Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged,
-    Upload, Version, check_key, check_prefix, untagged,
+    Version, check_key, check_prefix, untagged,
 };
 use crate::config::BucketConfig;
-use ops::{FileDownload, FileUpload, Found};
+use ops::{FileDownload, Found};
 use root::Root;
 
 /// Concurrent file operations. Each occupies a thread.
@@ -246,13 +246,6 @@ impl Bucket for FileBucket {
                 .await?;
         }
         Ok(())
-    }
-
-    async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        check_key("upload", key)?;
-        let root = Arc::clone(&self.root);
-        let file = self.run("upload", key, ErrorKind::Unavailable, ops::start_upload).await?;
-        Ok(Box::new(FileUpload::new(root, Arc::clone(&self.ops), self.timeout, key, file)))
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::Stream;
 use tokio::sync::Semaphore;
@@ -16,7 +15,7 @@ use super::super::fs_ops::{NewFile, ReadFile, Stat};
 use super::root::Root;
 use super::run_blocking;
 use crate::bucket::{
-    BucketError, CreateOutcome, ErrorKind, Listed, Object, Result, SwapOutcome, Tagged, Upload, Version, key_error,
+    BucketError, CreateOutcome, ErrorKind, Listed, Object, Result, SwapOutcome, Tagged, Version, key_error,
 };
 use netsy_runtime::low_priority::{self, SLEEP_MIN, in_pieces, with_sleeps, yield_point};
 
@@ -89,16 +88,16 @@ fn make_durable(root: &Root, path: &Path) -> io::Result<()> {
 /// Writes in pieces, yielding and syncing in between.
 ///
 /// Writing megabytes at once would hog the CPU. Syncing them at once would delay small syncs on the same disk, such as
-/// those of a node's log, and so all its writes, by up to half a second. `unsynced` counts the bytes written since the
-/// last sync.
-fn write_in_pieces(file: &mut dyn NewFile, bytes: &[u8], unsynced: &mut usize) -> io::Result<()> {
+/// those of a node's log, and so all its writes, by up to half a second.
+fn write_in_pieces(file: &mut dyn NewFile, bytes: &[u8]) -> io::Result<()> {
+    let mut unsynced = 0;
     with_sleeps(SLEEP_MIN, || {
         in_pieces(bytes).try_for_each(|piece| {
             file.write_all(piece)?;
-            *unsynced += piece.len();
-            if *unsynced >= SYNCED_BYTES && low_priority::is_throttled() && !netsy_runtime::activity::is_idle() {
+            unsynced += piece.len();
+            if unsynced >= SYNCED_BYTES && low_priority::is_throttled() && !netsy_runtime::activity::is_idle() {
                 file.sync()?;
-                *unsynced = 0;
+                unsynced = 0;
             }
             Ok(())
         })
@@ -164,7 +163,7 @@ fn write_temporary(root: &Root, bytes: &[u8], before: Option<i64>) -> io::Result
     let path = root.new_temporary();
     let written = (|| {
         let mut file = root.fs.create_new(&path)?;
-        write_in_pieces(&mut *file, bytes, &mut 0)?;
+        write_in_pieces(&mut *file, bytes)?;
         finish_file(root, &mut *file, before)
     })();
     match written {
@@ -378,94 +377,6 @@ fn walk(root: &Root, dir: &Path, prefix: &str, after: Option<&str>, keys: &mut V
         }
     }
     Ok(())
-}
-
-pub(crate) struct UploadFile {
-    path: PathBuf,
-    file: Box<dyn NewFile>,
-    unsynced: usize,
-}
-
-pub(crate) fn start_upload(root: &Root) -> Result<UploadFile> {
-    root.prepare_write().map_err(|e| unchanged_error("upload", "", &e))?;
-    let path = root.new_temporary();
-    let file = root.fs.create_new(&path).map_err(|e| unchanged_error("upload", "", &e))?;
-    Ok(UploadFile { path, file, unsynced: 0 })
-}
-
-/// A streaming write. Dropped unfinished, it leaves nothing behind.
-pub(crate) struct FileUpload {
-    root: Arc<Root>,
-    ops: Arc<Semaphore>,
-    timeout: Duration,
-    key: String,
-    /// `None` once finished, or after a failed write.
-    file: Option<UploadFile>,
-    temporary: PathBuf,
-}
-
-impl FileUpload {
-    pub fn new(root: Arc<Root>, ops: Arc<Semaphore>, timeout: Duration, key: &str, file: UploadFile) -> Self {
-        FileUpload { root, ops, timeout, key: key.to_string(), temporary: file.path.clone(), file: Some(file) }
-    }
-
-    fn take(&mut self) -> Result<UploadFile> {
-        self.file
-            .take()
-            .ok_or_else(|| BucketError::unavailable("upload", self.key.as_str(), "an earlier write of it failed"))
-    }
-}
-
-#[async_trait]
-impl Upload for FileUpload {
-    async fn write(&mut self, bytes: Bytes) -> Result<()> {
-        let mut file = self.take()?;
-        let key = self.key.clone();
-        let written = run_blocking(&self.ops, self.timeout, "upload", &self.key, ErrorKind::Unavailable, move || {
-            write_in_pieces(&mut *file.file, &bytes, &mut file.unsynced)
-                .map_err(|e| unchanged_error("upload", &key, &e))?;
-            Ok(file)
-        });
-        self.file = Some(written.await?);
-        Ok(())
-    }
-
-    async fn finish(mut self: Box<Self>) -> Result<()> {
-        let mut file = self.take()?;
-        let root = Arc::clone(&self.root);
-        let key = self.key.clone();
-        let lock_timeout = self.timeout / 2;
-        run_blocking(&self.ops, self.timeout, "upload", &self.key, ErrorKind::Unclear, move || {
-            let path = root.path_of(&key);
-            let plain = |e: io::Error| unchanged_error("upload", &key, &e);
-            root.prepare_write().map_err(plain)?;
-            root.ensure_dir_of(&path).map_err(plain)?;
-            let _lock = root.lock(&key, lock_timeout).map_err(plain)?;
-            let before = root.fs.stat(&path).ok().map(|s| s.modified_ns);
-            finish_file(&root, &mut *file.file, before).map_err(plain)?;
-            let mut moved = root.fs.replace(&file.path, &path);
-            if matches!(&moved, Err(e) if e.kind() == io::ErrorKind::NotFound)
-                && let Some(dir) = path.parent()
-            {
-                moved = root.recreate_dir(dir).and_then(|()| root.fs.replace(&file.path, &path));
-            }
-            moved.map_err(plain)?;
-            make_durable(&root, &path).map_err(|e| BucketError::outcome_unknown("upload", key.as_str(), e))
-        })
-        .await
-    }
-
-    async fn abort(mut self: Box<Self>) -> Result<()> {
-        self.file = None;
-        Ok(()) // `drop` removes the file.
-    }
-}
-
-impl Drop for FileUpload {
-    fn drop(&mut self) {
-        // After `finish`, the temporary name no longer exists.
-        discard(&self.root, &self.temporary);
-    }
 }
 
 /// A streaming read.
