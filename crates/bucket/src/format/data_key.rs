@@ -1,7 +1,6 @@
 //! A data key, and what is derived from it.
 
 use super::CryptoError;
-use crate::format::hex;
 use netsy_objects::layout::KeyId;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
@@ -45,7 +44,7 @@ impl DataKey {
     pub(crate) fn part_name(key: Option<&Self>, sha256: &str) -> String {
         let Some(key) = key else { return sha256.to_owned() };
         let names = hmac::Key::new(hmac::HMAC_SHA256, &*derive(&key.secret, "netsy part names"));
-        hex(hmac::sign(&names, sha256.as_bytes()).as_ref())
+        hex::encode(hmac::sign(&names, sha256.as_bytes()).as_ref())
     }
 }
 

@@ -47,12 +47,3 @@ const _: () = assert!(crate::format::stream::overhead(BODY_BYTES_MAX) < HEADER_B
 pub const COMPRESS_ABOVE_BYTES: usize = 4 << 10;
 /// Length of a file prefix that always contains a chunk's header, for ranged reads.
 pub const CHUNK_HEADER_READ_BYTES: u64 = 1 << 10;
-
-/// Lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
-}

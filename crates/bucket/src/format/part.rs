@@ -256,7 +256,7 @@ fn check_row(row: &Row, before: Option<(Position, LogIndex)>) -> Result<(), Form
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
     in_pieces(bytes).for_each(|piece| digest.update(piece));
-    super::hex(digest.finish().as_ref())
+    hex::encode(digest.finish().as_ref())
 }
 
 #[cfg(test)]

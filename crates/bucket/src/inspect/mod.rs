@@ -14,7 +14,7 @@ use crate::encryption::{EncryptedSnapshotManifest, KeyObject, key_id_of};
 use crate::format::encrypted::decrypt;
 use crate::format::file::{read_header, verified_header};
 use crate::format::{
-    DataKey, FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, hex, legacy, record,
+    DataKey, FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
 };
 use bytes::Bytes;
 use lines::Lines;
@@ -175,7 +175,7 @@ fn header_line(header: &FileHeader, kind: &str) -> Value {
             "seq": header.seq,
             "term": header.term,
             "node_id": header.node_id,
-            "session": hex(&header.session),
+            "session": hex::encode(&header.session),
             "created_at": time_of(header.created_at_ms),
         }),
     };
@@ -204,7 +204,7 @@ fn chunk_info(chunk: &ChunkInfo) -> Value {
         "seq": chunk.seq,
         "term": chunk.term,
         "node_id": chunk.node_id,
-        "session": hex(&chunk.session),
+        "session": hex::encode(&chunk.session),
         "first_index": chunk.first_index,
         "last_index": chunk.last_index,
         "seal": chunk.last_index < chunk.first_index,

@@ -1,7 +1,6 @@
 //! The printed form of entries, rows and Netsy 1.0's records.
 
 use super::Hides;
-use crate::format::hex;
 use netsy_api::legacy;
 use netsy_api::log::{Entry, Mutation, Row};
 use serde_json::{Map, Value, json};
@@ -40,7 +39,7 @@ pub(super) fn time_of(ms: i64) -> String {
 fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => fields.insert(name.to_string(), text.into()),
-        Err(_) => fields.insert(format!("{name}_hex"), hex(bytes).into()),
+        Err(_) => fields.insert(format!("{name}_hex"), hex::encode(bytes).into()),
     };
 }
 

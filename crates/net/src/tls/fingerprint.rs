@@ -9,5 +9,5 @@ pub(super) fn ca_fingerprints(pem: &[u8]) -> Vec<String> {
     let authorities = certificates(Path::new(""), pem).unwrap_or_default();
     let parsed = authorities.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
     let digests = parsed.map(|(_, ca)| ring::digest::digest(&ring::digest::SHA256, ca.public_key().raw));
-    digests.map(|digest| digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()).collect()
+    digests.map(hex::encode).collect()
 }

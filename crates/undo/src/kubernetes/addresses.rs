@@ -6,6 +6,7 @@
 use super::edit::Editor;
 use super::{decode, decode_object, list};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
@@ -53,15 +54,9 @@ impl Address {
                 (u128::from(port), first.parse().ok()?, last.parse().ok()?)
             }
             Self::Ip(ip) => {
-                let (network, prefix_bits) = range.split_once('/')?;
-                let network: IpAddr = network.parse().ok()?;
-                let all_bits: u32 = if network.is_ipv4() { 32 } else { 128 };
-                let host_bits = all_bits.checked_sub(prefix_bits.parse().ok()?)?;
-                let size = 1_u128.checked_shl(host_bits)?;
-
+                let network: IpNet = range.parse().ok()?;
                 // The network's own address has no bit.
-                let base = number_of(network);
-                (number_of(ip), base.checked_add(1)?, base.checked_add(size - 1)?)
+                (number_of(ip), number_of(network.network()).checked_add(1)?, number_of(network.broadcast()))
             }
         };
         let bit = number.checked_sub(first)?;

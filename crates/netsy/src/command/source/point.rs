@@ -9,7 +9,6 @@ use jiff::tz::TimeZone;
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_backup::{Point, now};
 use netsy_undo::Revisions;
-use std::path::Path;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// A time that was copied from the history may be ahead of this machine's clock.
@@ -110,16 +109,12 @@ fn recent(time: Time, days_ago: Option<i8>, now: UnixMillis, zone: &TimeZone) ->
     zone.to_ambiguous_timestamp(date.to_datetime(time)).unambiguous()
 }
 
-/// As the C library finds it: `TZ` names a zone, a file or a POSIX rule.
+/// A machine without a zone is in UTC, as for the C library. A `TZ` that names no zone is an error.
 fn local_zone() -> Result<TimeZone, PointError> {
-    let variable = std::env::var("TZ").ok();
-    let name = variable.as_deref().map_or("/etc/localtime", |name| name.trim_start_matches(':'));
-    let zone = match std::fs::read(Path::new("/usr/share/zoneinfo").join(name)) {
-        Ok(data) => TimeZone::tzif("Local", &data),
-        Err(_) if variable.is_none() || ["", "UTC", "Etc/UTC"].contains(&name) => Ok(TimeZone::UTC),
-        Err(_) => TimeZone::posix(name),
-    };
-    zone.map_err(|_| PointError::Zone(name.to_owned()))
+    match std::env::var("TZ") {
+        Ok(name) => TimeZone::try_system().map_err(|_| PointError::Zone(name)),
+        Err(_) => Ok(TimeZone::system()),
+    }
 }
 
 #[cfg(test)]

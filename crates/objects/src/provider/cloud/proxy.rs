@@ -1,5 +1,6 @@
 //! Which HTTP proxy a request goes through, by the variables and rules of Go, which etcd's hosts are set up for.
 
+use ipnet::IpNet;
 use std::net::IpAddr;
 
 use reqwest::Url;
@@ -71,9 +72,8 @@ impl Proxies {
 /// An address or a domain may have a port.
 fn exempts(entry: &str, host: &str, port: u16) -> bool {
     let address = host.parse::<IpAddr>().ok();
-    if let Some((network, bits)) = entry.split_once('/') {
-        let parsed = address.zip(network.parse().ok()).zip(bits.parse().ok());
-        return parsed.is_some_and(|((address, network), bits)| is_in_network(address, network, bits));
+    if let Ok(network) = entry.parse::<IpNet>() {
+        return address.is_some_and(|address| network.contains(&address));
     }
 
     // The colons of an IPv6 address do not introduce a port.
@@ -90,14 +90,6 @@ fn exempts(entry: &str, host: &str, port: u16) -> bool {
         (Some(address), _) => name.trim_matches(['[', ']']).parse() == Ok(address),
         (None, Some(domain)) => host.ends_with(&format!(".{domain}")),
         (None, None) => !name.is_empty() && (host == name || host.ends_with(&format!(".{name}"))),
-    }
-}
-
-fn is_in_network(address: IpAddr, network: IpAddr, bits: u32) -> bool {
-    match (address, network) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits,
-        (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits,
-        _ => false,
     }
 }
 
