@@ -22,6 +22,7 @@ const CRATES: &[&str] = &[
     "server",
     "service",
     "undo",
+    "watch",
 ];
 
 /// Returns directives that always include a default level: only an explicit `off` hides errors.
@@ -97,7 +98,7 @@ mod tests {
             ("\"verbose\"", "debug", false),
             ("off", "off", false),
             ("info, netsy-node = Warning,", "info,netsy_node=warn", false),
-            ("netsy_node::watch", "error,netsy_node::watch=trace", false),
+            ("netsy_node::lease", "error,netsy_node::lease=trace", false),
             ("netsy::import", "error,netsy::import=trace", false),
             ("warn,h2=debug", "warn,h2=debug", false),
             ("inof", "info,inof=trace", true),

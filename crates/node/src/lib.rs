@@ -10,7 +10,6 @@
 //! | `admission` | Fair turns for writes and for memory |
 //! | `host` | Tasks, clocks, randomness and shutdown signals |
 //! | `telemetry` | Metrics, traces, conditions and the bucket's health |
-//! | `watch` | The watch hub |
 //! | `log` | The local log's progress and its readers |
 //! | `cluster` | The manifest, registrations and peer connections |
 //! | `apply` | The applied state, and applying entries on a replica |
@@ -59,7 +58,6 @@ mod telemetry;
 #[cfg(test)]
 mod test_nodes;
 mod upkeep;
-pub mod watch;
 mod write;
 
 pub use api::forward::Forwarded;

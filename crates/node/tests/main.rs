@@ -1,4 +1,3 @@
 //! The integration tests, in one binary because each binary is compiled and linked on its own.
 
 mod layers;
-mod watch;

@@ -3,11 +3,11 @@
 use crate::apply::replay_read::Request;
 use crate::apply::store::SharedStore;
 use crate::log::disk_reads::{DiskReadError, ThreadReads};
-use crate::watch::{History, HistoryBatch, HistoryError};
 use bytes::Bytes;
 use netsy_api::ids::{Position, Revision};
 use netsy_localdb::Readers;
 use netsy_mvcc::{KeyRange, KvRef, OpResult, Outcome, TxnResult, ValueError, ValueRef, ValueSource};
+use netsy_watch::{History, HistoryBatch, HistoryError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -136,11 +136,11 @@ fn txn_has_stored_values(result: &TxnResult) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
     use netsy_api::ids::{LeaseId, LogIndex, Term, UnixMillis};
     use netsy_api::log::{Entry, Mutation, Row};
     use netsy_localdb::{Batch, LocalDb, LogEnd, OpenOptions, RestoreEnd, TermRun, Uploaded};
     use netsy_mvcc::{Store, StoreConfig};
+    use netsy_watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
     use std::collections::VecDeque;
     use std::task::{Context, Waker};
     use std::time::Instant;
@@ -174,7 +174,7 @@ mod tests {
 
     /// Drains a stream with one watch. Returns the events' revisions, and the compact revision if that canceled the
     /// watch.
-    fn received(hub: &WatchHub, stream: &crate::watch::WatchStream) -> (Vec<i64>, Option<i64>) {
+    fn received(hub: &WatchHub, stream: &netsy_watch::WatchStream) -> (Vec<i64>, Option<i64>) {
         let mut revisions = vec![];
         let mut compacted = None;
         for _ in 0..20 {

@@ -20,11 +20,11 @@ use crate::apply::store::SharedStore;
 use crate::config::{NodeConfig, REQUEST_TIMEOUT};
 use crate::error::{NodeError, Unavailable};
 use crate::host::Host;
-use crate::watch::{WatchHub, WatchOptions};
 use netsy_api::ids::{LogIndex, Revision};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
 use netsy_runtime::simulation::limit;
+use netsy_watch::{WatchHub, WatchOptions};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -65,7 +65,9 @@ impl AppliedState {
         let stall = Stall::default();
         let history = Arc::new(StoreHistory::new(store.clone(), readers, stall.disk_hangs.clone()));
         Ok(Self {
-            hub: WatchHub::start_in(Some(host.clone()), history, revision, options)?,
+            hub: WatchHub::start(history, revision, options, |thread| {
+                host.spawn_thread(thread.name, thread.purpose, thread.work)
+            })?,
             store,
             compactions: CompactionHistory::new(index, compacted),
             stall,

@@ -4,13 +4,13 @@
 
 use crate::apply::history::stored_at;
 use crate::apply::store::SharedStore;
-use crate::watch::{CommittedEvents, HistoryBatch, HistoryError, event_bytes};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_localdb::{Error, Readers, RowMeta, RowMutation};
 use netsy_mvcc::watch_match::Matcher;
 use netsy_mvcc::{Changes, Event, EventKind, KeyRange, KvRef, ValueRef};
 use netsy_runtime::simulation::limit;
+use netsy_watch::{CommittedEvents, HistoryBatch, HistoryError, event_bytes};
 
 /// A scan leaves the rest to the index once it has skipped this many rows, and [`SKIPS_PER_EVENT`] more for each event.
 const SKIPS_BEFORE_INDEX: usize = 64;
@@ -25,7 +25,7 @@ const INDEX_VISITS_MAX: usize = 65_536;
 const VISITS_PER_SKIP: usize = 8;
 const INDEX_EVENTS_MAX: usize = 2_048;
 
-/// The arguments of [`History::read`](crate::watch::History::read).
+/// The arguments of [`History::read`](netsy_watch::History::read).
 pub(super) struct Request {
     pub(super) from: Revision,
     pub(super) until: Revision,

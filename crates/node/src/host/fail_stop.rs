@@ -17,25 +17,26 @@ pub(crate) struct FailStop<'a>(pub(crate) &'a Host, pub(crate) &'static str);
 impl Drop for FailStop<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            fail(Some(self.0), self.1);
+            fail(self.0, self.1);
         }
     }
 }
 
-/// Runs `work`, and fails the node if it panics. Without a node, the process aborts.
-pub(crate) async fn guarded(host: Option<Arc<Host>>, part: &'static str, work: impl Future<Output = ()>) {
+/// Runs `work`, and fails the node if it panics.
+pub(super) async fn guarded(host: Arc<Host>, part: &'static str, work: impl Future<Output = ()>) {
     // A `FailStop` would also fire when an unrelated panic drops the runtime.
     if AssertUnwindSafe(work).catch_unwind().await.is_err() {
-        fail(host.as_deref(), part);
+        fail(&host, part);
     }
 }
 
-fn fail(host: Option<&Host>, part: &'static str) {
+fn fail(host: &Host, part: &'static str) {
     tracing::error!(event = "fail_stop", part, "internal error: exiting so that another node can take over");
-    let Some(host) = host.filter(|host| host.contains_panics) else {
+    if !host.contains_panics {
         netsy_runtime::log_output::flush();
-        std::process::abort()
-    };
+        std::process::abort();
+    }
+
     host.panicked.store(true, Ordering::Release);
     host.begin_stop();
     host.set_ended(Ended::Failed(format!("internal error: a panic in the node's {part}")));

@@ -42,7 +42,7 @@ impl Host {
 
     /// Runs `work` in the background. A panic in it is [fatal](fail_stop).
     pub(crate) fn spawn(self: &Arc<Self>, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        netsy_runtime::spawn_on(&self.runtime, fail_stop::guarded(Some(self.clone()), name, work));
+        netsy_runtime::spawn_on(&self.runtime, fail_stop::guarded(self.clone(), name, work));
     }
 
     /// Like [`spawn`](Self::spawn), as an [inline task](netsy_runtime::inline::task).
@@ -57,7 +57,7 @@ impl Host {
         name: &'static str,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
-        netsy_runtime::spawn_thread(thread, fail_stop::guarded(Some(self.clone()), name, work))
+        netsy_runtime::spawn_thread(thread, fail_stop::guarded(self.clone(), name, work))
     }
 
     /// Like [`spawn`](Self::spawn), but cancels `work` when the node stops.

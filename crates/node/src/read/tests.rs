@@ -4,7 +4,6 @@ use crate::apply::load::store_config;
 use crate::error::NodeError;
 use crate::log::disk_reads::RUNNING_MAX;
 use crate::test_nodes::eventually;
-use crate::watch::NewWatch;
 use crate::write::queue::{Payload, Snapshot};
 use futures::{StreamExt, poll};
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -17,6 +16,7 @@ use netsy_localdb::{Restore, RestoreEnd, TermRun, Uploaded};
 use netsy_mvcc::{KvRef, OpResult, RangeResult, ValueRef, WriteRequest};
 use netsy_protocol::command::LocalOp;
 use netsy_protocol::event::LocalSeq;
+use netsy_watch::NewWatch;
 use std::collections::BTreeMap;
 use std::pin::pin;
 

@@ -22,10 +22,10 @@ use netsy_api::ids::{LeaseId, Position, Revision, Term};
 use netsy_api::mvccpb::event::EventType;
 use netsy_clients::watch_client::WatchClient;
 use netsy_mvcc::{Event, EventKind, KeyRange, KvRef, ValueRef};
-use netsy_node::watch::{CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
 use netsy_service::Metadata;
 use netsy_service::rpc::{Flow, Rpc};
 use netsy_service::watch::{Origin, serve_unguarded};
+use netsy_watch::{CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -158,7 +158,10 @@ impl World {
 
     async fn start_with(options: WatchOptions) -> Self {
         let store = Arc::new(Store(Mutex::default()));
-        let hub = WatchHub::start(store.clone(), Revision(1), options).unwrap();
+        let hub = WatchHub::start(store.clone(), Revision(1), options, |thread| {
+            netsy_runtime::spawn_thread(thread.name, thread.work)
+        })
+        .unwrap();
         let metrics = Metrics::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();

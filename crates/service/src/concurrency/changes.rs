@@ -7,7 +7,7 @@ use crate::status::Status;
 use crate::watch::ended;
 use bytes::Bytes;
 use netsy_node::Node;
-use netsy_node::watch::{NewWatch, WatchItem, WatchStream};
+use netsy_watch::{NewWatch, WatchItem, WatchStream};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 

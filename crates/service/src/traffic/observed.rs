@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt, stream};
 use netsy_api::etcdserverpb::request_op::Request as Operation;
 use netsy_api::etcdserverpb::{TxnRequest, WatchCreateRequest};
 use netsy_mvcc::auth::Caller;
-use netsy_node::watch::{OnReplayEnd, ReplayEnd};
+use netsy_watch::{OnReplayEnd, ReplayEnd};
 use prost::Message;
 use std::net::SocketAddr;
 use std::pin::Pin;

@@ -10,7 +10,7 @@ use netsy_api::fields::{field_len, number_len, put_length, put_number};
 use netsy_api::ids::{Revision, Term};
 use netsy_api::mvccpb::event::EventType;
 use netsy_mvcc::{Event, EventKind};
-use netsy_node::watch::{Encoded, RevisionEvents, Selection};
+use netsy_watch::{Encoded, RevisionEvents, Selection};
 use prost::Message;
 use std::ops::{Range, RangeInclusive};
 

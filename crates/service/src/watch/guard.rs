@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use netsy_api::etcdserverpb::WatchCreateRequest;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::system_records::SystemRecords;
-use netsy_node::watch::OnReplayEnd;
+use netsy_watch::OnReplayEnd;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};

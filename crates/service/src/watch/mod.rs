@@ -1,6 +1,6 @@
 //! etcdserverpb.Watch: one stream, any number of watchers.
 //!
-//! `netsy_node::watch` decides which events a watcher receives and in which order; this module encodes
+//! `netsy_watch` decides which events a watcher receives and in which order; this module encodes
 //! them. The events of a revision are encoded once and copied into each watcher's response, and all
 //! responses that are ready for a stream are sent together.
 
@@ -24,7 +24,7 @@ use encode::Encoder;
 use gate::Gate;
 use guard::Guard;
 use netsy_api::ids::Term;
-use netsy_node::watch::WatchStream;
+use netsy_watch::WatchStream;
 use session::Session;
 use std::future::poll_fn;
 use std::net::SocketAddr;

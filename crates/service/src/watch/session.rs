@@ -12,7 +12,7 @@ use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use netsy_api::ids::{Revision, Term};
-use netsy_node::watch::{
+use netsy_watch::{
     CreateError, Deliveries, Delivery, NewWatch, Replayed, RevisionEvents, StreamEnd, WatchItem, WatchStream,
 };
 use std::collections::VecDeque;

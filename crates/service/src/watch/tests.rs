@@ -16,7 +16,7 @@ use netsy_api::etcdserverpb::{
 };
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_mvcc::{Event, EventKind, KeyRange, KvRef, ValueRef};
-use netsy_node::watch::{ALL_WATCHES, CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
+use netsy_watch::{ALL_WATCHES, CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -3,12 +3,12 @@
 //! An observer on each stream checks etcd's watch guarantees. Events arrive in order, once, without gaps and in whole
 //! revisions, and a progress notification never overtakes them.
 
-use crate::watch::observer::Observer;
-use crate::watch::world::World;
+use crate::observer::Observer;
+use crate::world::World;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
 use netsy_mvcc::Event;
-use netsy_node::watch::{NewWatch, WatchHub, WatchOptions};
+use netsy_watch::{NewWatch, WatchHub, WatchOptions};
 use proptest::prelude::*;
 use std::collections::VecDeque;
 use std::sync::Arc;

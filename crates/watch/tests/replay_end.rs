@@ -1,9 +1,9 @@
 //! The report at the end of a watcher's first replay.
 
-use crate::watch::world::World;
+use crate::world::World;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
-use netsy_node::watch::{NewWatch, OnReplayEnd, ReplayEnd, WatchHub, WatchOptions};
+use netsy_watch::{NewWatch, OnReplayEnd, ReplayEnd, WatchHub, WatchOptions};
 use std::sync::{Arc, mpsc};
 
 #[test]

@@ -1,9 +1,9 @@
 //! What the streams that replay a large revision hold in memory.
 
-use crate::watch::world::World;
+use crate::world::World;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
-use netsy_node::watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
+use netsy_watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Waker};

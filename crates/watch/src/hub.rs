@@ -8,8 +8,8 @@ use super::options::WatchOptions;
 use super::resolve::Resolver;
 use super::state::State;
 use super::stream::{NewWatch, OnReplayEnd, StreamQueue, WatchStream};
-use crate::host::Host;
-use crate::host::fail_stop::guarded;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use netsy_api::ids::Revision;
 use netsy_mvcc::Event;
 use netsy_runtime::Signal;
@@ -61,24 +61,29 @@ impl Drop for Handle {
 #[derive(Clone)]
 pub struct WatchHub(Arc<Handle>);
 
-impl WatchHub {
-    /// Starts a hub and its two threads at the visible revision `published`. Fails if a thread cannot be started.
-    pub fn start(history: Arc<dyn History>, published: Revision, options: WatchOptions) -> std::io::Result<Self> {
-        Self::start_in(None, history, published, options)
-    }
+/// Work of a hub that needs a thread of its own.
+pub struct HubThread {
+    /// The thread's name.
+    pub name: &'static str,
+    /// What it does, for the report of a panic.
+    pub purpose: &'static str,
+    /// Ends when the hub stops.
+    pub work: BoxFuture<'static, ()>,
+}
 
-    /// Like [`start`](Self::start). A panic on one of the threads fails the node of `host`.
-    pub(crate) fn start_in(
-        host: Option<Arc<Host>>,
+impl WatchHub {
+    /// Starts a hub at the visible revision `published`. Fails if `spawn` cannot start one of its two threads.
+    pub fn start(
         history: Arc<dyn History>,
         published: Revision,
         options: WatchOptions,
+        spawn: impl Fn(HubThread) -> std::io::Result<()>,
     ) -> std::io::Result<Self> {
         let hub = Self::without_threads(history, published, options);
-        let replay = hub.0.0.clone();
-        let values = hub.0.0.clone();
-        netsy_runtime::spawn_thread("watch-replay", guarded(host.clone(), "replay of watches", replay.run_replay()))?;
-        netsy_runtime::spawn_thread("watch-values", guarded(host, "values of watches", values.run_resolver()))?;
+        let replay = hub.0.0.clone().run_replay().boxed();
+        let values = hub.0.0.clone().run_resolver().boxed();
+        spawn(HubThread { name: "watch-replay", purpose: "replay of watches", work: replay })?;
+        spawn(HubThread { name: "watch-values", purpose: "values of watches", work: values })?;
         Ok(hub)
     }
 

@@ -1,10 +1,10 @@
 //! A client that checks every item of a watch stream against the true history.
 
-use crate::watch::world::World;
+use crate::world::World;
 use futures::task::noop_waker;
 use netsy_api::ids::Revision;
 use netsy_mvcc::{Event, EventKind, KeyRange};
-use netsy_node::watch::{
+use netsy_watch::{
     ALL_WATCHES, CreateError, NewWatch, RevisionEvents, Selection, StreamEnd, WatchHub, WatchItem, WatchStream,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,10 +1,10 @@
 //! The watch floor, which is announced before an automatic compaction.
 
-use crate::watch::world::World;
+use crate::world::World;
 use bytes::Bytes;
 use futures::task::noop_waker;
 use netsy_api::ids::Revision;
-use netsy_node::watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
+use netsy_watch::{NewWatch, WatchHub, WatchItem, WatchOptions};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;

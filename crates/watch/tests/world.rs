@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_mvcc::{Event, EventKind, KeyRange, KvRef, ValueRef};
-use netsy_node::watch::{CommittedEvents, History, HistoryBatch, HistoryError};
+use netsy_watch::{CommittedEvents, History, HistoryBatch, HistoryError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};

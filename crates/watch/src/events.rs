@@ -32,7 +32,7 @@ pub(super) fn memory_bytes(kv: &KvRef) -> usize {
 }
 
 /// An event's approximate memory use.
-pub(crate) fn event_bytes(event: &Event) -> usize {
+pub fn event_bytes(event: &Event) -> usize {
     EVENT_OVERHEAD_BYTES + memory_bytes(&event.kv) + event.prev.as_ref().map_or(0, memory_bytes)
 }
 

@@ -1,11 +1,11 @@
 //! Runs the watch hub with its real threads while other threads write, compact, watch and cancel. In addition to the
 //! observers' checks, it detects lost wakeups.
 
-use crate::watch::observer::Observer;
-use crate::watch::world::World;
+use crate::observer::Observer;
+use crate::world::World;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
-use netsy_node::watch::{NewWatch, WatchHub, WatchOptions};
+use netsy_watch::{NewWatch, WatchHub, WatchOptions};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::task::{Wake, Waker};
@@ -163,7 +163,10 @@ fn watch_guarantees_hold_with_real_threads() {
         join_events_max: 20,
         progress_notify_interval: Duration::from_millis(3),
     };
-    let hub = WatchHub::start(Arc::new(world.clone()), Revision(1), options).unwrap();
+    let hub = WatchHub::start(Arc::new(world.clone()), Revision(1), options, |thread| {
+        netsy_runtime::spawn_thread(thread.name, thread.work)
+    })
+    .unwrap();
     let written = AtomicBool::new(false);
     let kept = AtomicBool::new(false);
     let last = AtomicI64::new(0);

@@ -30,6 +30,8 @@
 //! A stream's queue holds at most `watch_backlog_bytes_max` plus one revision or one replayed batch. Events that do not fit are
 //! replayed from the database (W3) once the queue has drained to half.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
 mod events;
 mod history;
 mod hub;
@@ -46,10 +48,9 @@ mod state;
 mod stream;
 mod ticks;
 
-pub(crate) use events::event_bytes;
-pub use events::{CommittedEvents, Encoded, RevisionEvents, Selection};
+pub use events::{CommittedEvents, Encoded, RevisionEvents, Selection, event_bytes};
 pub use history::{History, HistoryBatch, HistoryError};
-pub use hub::{WatchHub, WatchStats};
+pub use hub::{HubThread, WatchHub, WatchStats};
 pub use item::{ALL_WATCHES, CreateError, Deliveries, Delivery, Replayed, StreamEnd, WatchItem};
 pub use options::WatchOptions;
 pub use stream::{NewWatch, WatchStream};
