@@ -7,7 +7,7 @@
 //! | `config` | Settings |
 //! | `error` | Errors |
 //! | `refusal` | Why a process may not start |
-//! | `admission` | Fair turns for writes and for memory |
+//! | `fair_queue` | Fair turns for writes and for memory |
 //! | `host` | Tasks, clocks, randomness and shutdown signals |
 //! | `telemetry` | Metrics, traces, conditions and the bucket's health |
 //! | `log` | The local log's progress and its readers |
@@ -24,7 +24,7 @@
 //! | `compaction` | Automatic compaction and row deletion |
 //! | `integrity` | Scrubs and state digests |
 //! | `upkeep` | Snapshots, garbage collection, bucket checks and repair |
-//! | `api`, `membership`, `status` | [`Node`]'s methods: for clients; for changes of the members; for the status and its verdicts |
+//! | `handle`, `membership`, `status` | [`Node`]'s methods: for clients; for changes of the members; for the status and its verdicts |
 //! | `refill` | Refilling a bucket, and moving to another |
 //! | `lifecycle` | Startup and its rehearsal, wiring, incoming peer traffic and shutdown |
 //!
@@ -32,14 +32,14 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-pub mod admission;
-mod api;
 mod apply;
 mod cluster;
 mod compaction;
 mod config;
 mod driver;
 mod error;
+pub mod fair_queue;
+mod handle;
 mod host;
 mod integrity;
 mod latency;
@@ -60,14 +60,14 @@ mod test_nodes;
 mod upkeep;
 mod write;
 
-pub use api::forward::Forwarded;
-pub use api::maintenance::HashKvResult;
-pub use api::{Node, export};
 pub use apply::usage::UsageError;
 pub use cluster::cache::ClusterCache;
 pub use cluster::identity::Identity;
 pub use config::{NodeConfig, REQUEST_TIMEOUT};
 pub use error::{Ended, ManifestStoreError, NodeError, StartError, StopError, Unavailable};
+pub use handle::forward::Forwarded;
+pub use handle::maintenance::HashKvResult;
+pub use handle::{Node, export};
 pub use host::{failpoint, open_files};
 pub use integrity::IntegrityStatus;
 pub use lease::LeaseInfo;
@@ -99,7 +99,7 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::{ChangeError, RequestError},
     host::observation::Observation,
-    lifecycle::rehearsal::{NextStart, Obstacle, SettingsReader, Side, StartSettings, rehearse},
+    lifecycle::rehearsal::{NextStart, RehearsalFailure, SettingsReader, Side, StartSettings, rehearse},
     lifecycle::start::ask_members::ask_members,
     membership::recover::RECOVERY_WARNING,
     netsy_mvcc::PrefixQuota,

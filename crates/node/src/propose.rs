@@ -1,10 +1,10 @@
 //! Admits a write, passes it to the log thread and waits for its commit.
 
-use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
 use crate::apply::fetched::Fetched;
 use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
+use crate::fair_queue::{Admission, Flow, Gate, Permit, Ticket};
 use crate::read::Reader;
 use crate::read::budget::{Reservation, SHORT_BYTES_MAX};
 use crate::read::retry::ReadFailure;

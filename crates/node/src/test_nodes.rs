@@ -5,10 +5,10 @@ mod timing;
 
 pub(crate) use timing::{PATIENCE, eventually, wait_for};
 
-use crate::api::Node;
 use crate::config::NodeConfig;
 use crate::config::tests::config;
 use crate::error::LogStopped;
+use crate::handle::Node;
 use crate::lifecycle::peers::handler::PeerEndpoint;
 use crate::{Elections, NodeSettings, Opened};
 use netsy_api::ids::{Incarnation, NodeId, Nonce};

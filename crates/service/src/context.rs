@@ -6,7 +6,7 @@ use netsy_api::ids::{Session, Term};
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
 use netsy_node::Reservation;
-use netsy_node::admission::Flow;
+use netsy_node::fair_queue::Flow;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

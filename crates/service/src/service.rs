@@ -14,7 +14,7 @@ use crate::traffic::Traffic;
 use crate::write_history::{self, WriteHistory};
 use bytes::Bytes;
 use netsy_net::tls::{EtcdTls, Expiry};
-use netsy_node::admission::Gate;
+use netsy_node::fair_queue::Gate;
 use netsy_node::{Node, trace};
 use prost::Message;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use netsy_api::printable;
 use netsy_bucket::snapshot::PART_BYTES_TARGET;
 use netsy_bucket::verify::READ_BACK_BYTES_PER_MONTH;
-use netsy_node::{Depth, NextStart, Obstacle};
+use netsy_node::{Depth, NextStart, RehearsalFailure};
 use netsy_objects::probe::live::{self, Step};
 use netsy_objects::{BucketConfig, Provider, layout};
 use std::time::{Duration, Instant};
@@ -75,7 +75,7 @@ async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Resu
         if obstacles.is_empty() {
             say(&line("rehearse a start", began.elapsed(), None, None))?;
         }
-        for Obstacle { step, error, .. } in obstacles {
+        for RehearsalFailure { step, error, .. } in obstacles {
             say(&line(&format!("rehearse a start: the {}", step.name()), began.elapsed(), Some(&error), None))?;
         }
     }

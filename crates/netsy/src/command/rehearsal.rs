@@ -2,7 +2,7 @@
 
 use crate::traces;
 use anyhow::ensure;
-use netsy_node::{Depth, NextStart, Obstacle, SettingsReader};
+use netsy_node::{Depth, NextStart, RehearsalFailure, SettingsReader};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub fn check(next: &NextStart, depth: Depth) -> anyhow::Result<()> {
     let obstacles = super::runtime::block_on(netsy_node::rehearse(next, depth))?;
 
     let describe =
-        |obstacle: &Obstacle| format!("a start would fail at the {}: {}", obstacle.step.name(), obstacle.error);
+        |obstacle: &RehearsalFailure| format!("a start would fail at the {}: {}", obstacle.step.name(), obstacle.error);
     ensure!(obstacles.is_empty(), "{}", obstacles.iter().map(describe).collect::<Vec<_>>().join("; "));
     Ok(())
 }

@@ -1,7 +1,7 @@
-use crate::api::Components;
 use crate::apply::applier::Applier;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
+use crate::handle::Components;
 use crate::object_log::loader::Loader;
 use crate::object_log::uploader::UploadEnd;
 use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};

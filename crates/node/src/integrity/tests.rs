@@ -1,6 +1,6 @@
 //! Wrong values that pass their checksums, as after the migration of a database that was already damaged.
 
-use crate::api::Node;
+use crate::handle::Node;
 use crate::test_nodes::{alone, buckets, eventually, member};
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_api::ids::LeaseId;

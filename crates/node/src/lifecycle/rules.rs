@@ -53,7 +53,7 @@ pub(super) fn must_hear_cluster(voters_elect: bool, has_run_here: bool) -> bool 
 
 /// R23: only a registered node's response shows that a process reaches the cluster that owns the prefix. An
 /// unregistered node may be a copy too.
-pub(super) fn vouches(node: &Description) -> bool {
+pub(super) fn is_registered(node: &Description) -> bool {
     !node.unregistered || is_mutant(Mutant::CopiesVouch)
 }
 

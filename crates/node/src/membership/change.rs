@@ -1,10 +1,10 @@
 //! MemberAdd, MemberPromote and MemberUpdate, on the Primary.
 
 use super::{OperatorError, node_id_like, share_a_url, unstarted};
-use crate::api::Node;
 use crate::cluster::members::{Member, Members};
 use crate::cluster::wait_until;
 use crate::error::StartError;
+use crate::handle::Node;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
 use netsy_api::ids::NodeId;

@@ -5,7 +5,7 @@
 
 use super::change::VOTERS_TIMEOUT;
 use super::{MemberError, OperatorError};
-use crate::api::Node;
+use crate::handle::Node;
 use netsy_mutants::{Mutant, is_mutant};
 use std::time::Duration;
 

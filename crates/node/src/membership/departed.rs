@@ -3,9 +3,9 @@
 //! Every start reads all registrations, and a group that replaces its machines adds one with each. A node that returns with
 //! its disk after its registration is gone is refused (R11), so no backup of that disk escapes detection.
 
-use crate::api::Node;
 use crate::cluster::DEPARTED_NODES_KEPT;
 use crate::error::ManifestStoreError;
+use crate::handle::Node;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::reach::LogReach;

@@ -1,9 +1,9 @@
 //! The list of members.
 
-use crate::api::Node;
 use crate::cluster::authority::Authority;
 use crate::cluster::members::{Member, MemberRole, Members};
 use crate::error::ManifestStoreError;
+use crate::handle::Node;
 use netsy_api::ids::{ClusterIdentity, Incarnation, NodeId};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;

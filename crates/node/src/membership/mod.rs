@@ -16,9 +16,9 @@ mod record;
 pub(crate) mod recover;
 mod remove;
 
-use crate::api::Node;
 use crate::cluster::members::MemberRole;
 use crate::error::StartError;
+use crate::handle::Node;
 use netsy_api::ids::{NODE_ID_CHARS_MAX, NodeId, Nonce};
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{Registration, SCHEMA_VERSION};

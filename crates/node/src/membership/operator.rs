@@ -1,11 +1,11 @@
 //! Operator requests: the cluster view, leadership transfer, quorum settings (R10) and node removal.
 
 use super::OperatorError;
-use crate::api::{Components, Node};
 use crate::cluster::durability;
 use crate::cluster::members::{Member, Members};
 use crate::driver::requests::OperatorRequest;
 use crate::error::{ChangeError, RequestError};
+use crate::handle::{Components, Node};
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
 use netsy_bucket::control::durability::Durability;
 use netsy_protocol::delegation::Elections;

@@ -1,12 +1,12 @@
 //! Commits changes to the member list, on the Primary (R26).
 
-use crate::api::Node;
 use crate::cluster::authority::Authority;
 use crate::cluster::member_list::{Changes, MemberList, SeenByPrimary};
 use crate::cluster::members::Members;
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::registrations::{Claim, publish};
 use crate::error::StartError;
+use crate::handle::Node;
 use crate::read::budget::Reservation;
 use crate::write::proposal::{Change, Proposal};
 use bytes::Bytes;

@@ -1,13 +1,13 @@
 //! Recovery from quorum loss, at an operator's request (R12).
 
 use super::OperatorError;
-use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::responding_voters;
 use crate::cluster::recovery_token::confirmation_token;
 use crate::cluster::registrations::mark_lost;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
+use crate::handle::{Components, Node};
 use crate::membership::operator::{ClusterView, LogEnd, end_at};
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 use netsy_api::printable;

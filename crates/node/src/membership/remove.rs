@@ -8,9 +8,9 @@
 
 use super::MemberError;
 use super::change::VOTERS_TIMEOUT;
-use crate::api::Node;
 use crate::cluster::members::{Member, Members};
 use crate::cluster::wait_until;
+use crate::handle::Node;
 use crate::host::clock::unix_millis;
 use netsy_api::ids::NodeId;
 use netsy_mutants::{Mutant, is_mutant};

@@ -16,8 +16,8 @@
 //! [contended](ResponseBudget::contended), and the server drops responses that their clients are not reading, so the
 //! queue keeps moving.
 
-use crate::admission::{FairSemaphore, Flow, Units};
 use crate::error::{NodeError, Unavailable};
+use crate::fair_queue::{FairSemaphore, Flow, Units};
 use bytes::Bytes;
 use netsy_runtime::memory;
 use std::sync::Arc;

@@ -11,7 +11,6 @@ mod tests;
 pub(crate) mod unloaded;
 mod values;
 
-use crate::admission::Flow;
 use crate::apply::AppliedState;
 use crate::apply::fetched::{Fetched, Lookup};
 use crate::apply::history::stored_at;
@@ -20,6 +19,7 @@ use crate::apply::store::ReadEpoch;
 use crate::driver::Driver;
 use crate::driver::read_index::READ_ATTEMPTS_MAX;
 use crate::error::{NodeError, Unavailable};
+use crate::fair_queue::Flow;
 use crate::log::LocalLog;
 use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::retry::ReadFailure;

@@ -1,7 +1,7 @@
 use super::budget::{Pool, Reservation, SHORT_BYTES_MAX};
-use crate::api::{Components, Node};
 use crate::apply::load::store_config;
 use crate::error::NodeError;
+use crate::handle::{Components, Node};
 use crate::log::disk_reads::RUNNING_MAX;
 use crate::test_nodes::eventually;
 use crate::write::queue::{Payload, Snapshot};

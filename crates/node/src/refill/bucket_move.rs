@@ -1,10 +1,10 @@
 //! How a move to another bucket is announced, and how the Primary makes it once a voter has reached the claim (R31).
 
-use crate::api::Node;
 use crate::cluster::authority::Authority;
 use crate::cluster::peer_call::PeerCall;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
+use crate::handle::Node;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterIdentity, NodeId, Nonce};
 use netsy_peer::ForwardReply;

@@ -7,7 +7,6 @@ pub(crate) mod bucket_move;
 pub(crate) mod moves;
 mod rules;
 
-use crate::api::Node;
 use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::fetched::Fetched;
 use crate::cluster::guard::{ClaimState, Mismatch, position};
@@ -16,6 +15,7 @@ use crate::cluster::member_list::MemberList;
 use crate::cluster::registrations::{self, Claim};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
+use crate::handle::Node;
 use crate::host::random::nonce;
 use crate::object_log::gap::Remains;
 use netsy_api::destination::Destination;

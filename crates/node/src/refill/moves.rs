@@ -1,10 +1,10 @@
 //! What a node does with the two buckets of a move (R31), apart from filling the new one, which is a refill.
 
-use crate::api::Components;
 use crate::cluster::fetched::Fetched;
 use crate::cluster::guard::Mismatch;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::error::StartError;
+use crate::handle::Components;
 use crate::host::random::nonce;
 use netsy_api::destination::Destination;
 use netsy_api::ids::Nonce;

@@ -1,5 +1,5 @@
 use super::wire;
-use crate::api::Node;
+use crate::handle::Node;
 use crate::lifecycle::peers::handler::PeerHandler;
 use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};
 use crate::write::window::LARGE_BYTES;

@@ -1,6 +1,6 @@
 //! Derives conditions from the state that the components keep anyway, so that no component has to clear one.
 
-use crate::api::{Components, Node};
+use crate::handle::{Components, Node};
 use crate::telemetry::conditions::{Found, Kind, Occurrence};
 use crate::telemetry::probes::Probed;
 use netsy_api::ids::NodeId;

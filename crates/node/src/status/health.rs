@@ -2,8 +2,8 @@
 
 use super::derived_conditions::{damage, disconnected_voters, full_disk, voters};
 use super::tolerance::Voters;
-use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
+use crate::handle::Node;
 use crate::latency::Slowness;
 use crate::telemetry::conditions::Condition;
 use crate::telemetry::rehearsals::{Depth, Step};

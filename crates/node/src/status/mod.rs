@@ -11,8 +11,8 @@ pub mod stats;
 pub(crate) mod tolerance;
 pub(crate) mod view;
 
-use crate::api::Node;
 use crate::error::StartError;
+use crate::handle::Node;
 use crate::upkeep::verdict::is_inside;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::AlarmKind;

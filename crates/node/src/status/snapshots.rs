@@ -1,6 +1,6 @@
 //! The newest snapshots in the bucket, listed on demand for the status page.
 
-use crate::api::Components;
+use crate::handle::Components;
 use netsy_api::ids::{LogIndex, NodeId, Revision, UnixMillis};
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::{list_snapshots, read_snapshot_manifest};

@@ -1,6 +1,6 @@
 //! Point-in-time statistics of a node, for metrics and status displays.
 
-use crate::api::Node;
+use crate::handle::Node;
 use crate::host::clock::boot_millis;
 use crate::telemetry::metrics::WritePath;
 use netsy_api::ids::{NodeId, Revision};

@@ -2,7 +2,7 @@
 
 use super::health::NodeHealth;
 use super::view::StatusView;
-use crate::api::Node;
+use crate::handle::Node;
 use crate::membership::operator::ClusterView;
 use netsy_api::ids::NodeId;
 use netsy_protocol::delegation::Elections;

@@ -4,8 +4,8 @@
 //! object storage.
 
 use super::primary_view::PrimaryView;
-use crate::api::{Components, Node};
 use crate::cluster::members::Members;
+use crate::handle::{Components, Node};
 use crate::host::clock::unix_millis;
 use crate::membership::operator::{ClusterView, end_at};
 use crate::status::snapshots::SnapshotSeen;

@@ -1,7 +1,7 @@
 //! The verdict of running nodes, in the states where an all-clear would be false.
 
 use super::verdict::RestoreState;
-use crate::api::Node;
+use crate::handle::Node;
 use crate::lifecycle::settings::NodeSettings;
 use crate::lifecycle::start::Opened;
 use crate::test_nodes::{alone, buckets, eventually, member, wait_for};

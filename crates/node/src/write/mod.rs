@@ -51,8 +51,8 @@ pub(crate) mod upload_buffer;
 pub(crate) mod window;
 pub(crate) mod worker;
 
-use crate::admission::Permit;
 use crate::error::{LogStopped, NodeError, Unavailable};
+use crate::fair_queue::Permit;
 use crate::host::Host;
 use crate::telemetry::trace;
 use crate::write::disk_pace::DiskPace;

@@ -1,9 +1,9 @@
 //! A write on its way to the log thread, and its response on the way back.
 
-use crate::admission::Permit;
 use crate::apply::fetched::Fetched;
 use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
+use crate::fair_queue::Permit;
 use crate::log::quota;
 use crate::telemetry::trace::Span;
 use netsy_api::ids::{Position, Revision, Term};

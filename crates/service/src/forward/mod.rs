@@ -20,7 +20,7 @@ use crate::status::{Code, Status};
 use netsy_api::ids::NodeId;
 use netsy_api::writer::Writer;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
-use netsy_node::admission::{Admission, Flow, Gate, Permit};
+use netsy_node::fair_queue::{Admission, Flow, Gate, Permit};
 use netsy_node::metrics::Proposal;
 use netsy_node::{SHORT_BYTES_MAX, Unavailable};
 use relay::{ForwardOutcome, forward_to_primary, is_transient};

@@ -105,7 +105,7 @@ async fn accepted_level(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Node;
+    use crate::handle::Node;
     use crate::lifecycle::start::Opened;
     use crate::test_nodes::buckets;
     use netsy_api::ids::{Incarnation, NodeId};

@@ -1,12 +1,12 @@
 //! Small periodic tasks.
 
-use crate::api::{Components, Node};
 use crate::apply::AppliedState;
 use crate::cluster::description::responding_voters;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::{Registry, clock_skew};
 use crate::driver::Driver;
 use crate::error::LogStopped;
+use crate::handle::{Components, Node};
 use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;

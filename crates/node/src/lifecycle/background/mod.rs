@@ -4,7 +4,7 @@ pub(super) mod complete_until;
 pub(super) mod discovery;
 pub(super) mod durability;
 pub(super) mod feature_level;
-pub(super) mod hidden;
 pub(super) mod housekeeping;
 pub(super) mod nospace;
 pub(super) mod stall;
+pub(super) mod undialable;

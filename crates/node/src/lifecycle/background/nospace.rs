@@ -1,6 +1,6 @@
 //! Clears the NOSPACE alarm once space has been freed.
 
-use crate::api::Node;
+use crate::handle::Node;
 use netsy_api::log::AlarmKind;
 use netsy_mvcc::WriteRequest;
 use std::time::Duration;

@@ -3,10 +3,10 @@
 //! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
 //! registers before it connects, and the copy's processes register in the copy.
 
-use crate::api::Components;
 use crate::cluster::authority::Authority;
 use crate::cluster::description::{Description, describe_nodes};
 use crate::cluster::registrations::keeps_name;
+use crate::handle::Components;
 use crate::lifecycle::rules;
 use netsy_api::ids::{NodeId, Session};
 use netsy_bucket::control::manifest::Registration;

@@ -1,12 +1,12 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::api::{Components, Node};
 use crate::cluster::authority::Authority;
 use crate::cluster::description::Description;
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::{clock_skew, encryption, founding};
 use crate::error::StartError;
+use crate::handle::{Components, Node};
 use crate::host::open_files::ConnectionCaps;
 use crate::lifecycle::rehearsal;
 use crate::status::{health, member_list, primary_view};

@@ -4,7 +4,7 @@
 //! So a test is an obstacle only if it has passed before in this process, and is otherwise at most a warning.
 
 use super::files::check_writable;
-use super::{NextStart, Obstacle, Running, Side};
+use super::{NextStart, RehearsalFailure, Running, Side};
 use crate::host::blocking;
 use crate::telemetry::conditions::{Kind, Occurrence};
 use crate::telemetry::rehearsals::Step;
@@ -35,7 +35,7 @@ type Subject = (Test, String);
 #[derive(Default)]
 pub(super) struct History(Mutex<BTreeSet<Subject>>);
 
-pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
     // These accept the connections to the URLs that only the next process will serve.
     let _listeners = bind_new_addresses(next, running).await?;
     let Some(Running { node, started, urls: History(passed), .. }) = running else { return Ok(()) };
@@ -75,7 +75,7 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
 
     node.0.conditions.set(Kind::ClientUrlUnusable, warning);
     let remedy = "If that is intended, restart the node regardless";
-    obstacle.map_or(Ok(()), |failure| Err(Obstacle::new(Step::Addresses, format!("{failure}. {remedy}"))))
+    obstacle.map_or(Ok(()), |failure| Err(RehearsalFailure::new(Step::Addresses, format!("{failure}. {remedy}"))))
 }
 
 /// Whether the `next` process would accept the connections to one of the addresses of the `started` process.
@@ -111,7 +111,7 @@ impl Test {
 }
 
 /// Listens wherever the next process would, and this one does not.
-async fn bind_new_addresses(next: &NextStart, running: Option<&Running>) -> Result<Vec<Listener>, Obstacle> {
+async fn bind_new_addresses(next: &NextStart, running: Option<&Running>) -> Result<Vec<Listener>, RehearsalFailure> {
     let own: Vec<_> = running.iter().flat_map(|running| running.started.listen_addresses()).collect();
     let mut new = vec![];
     for address in next.listen_addresses() {
@@ -124,7 +124,10 @@ async fn bind_new_addresses(next: &NextStart, running: Option<&Running>) -> Resu
     let mut listeners = vec![];
     for address in new {
         let failed = |error: &dyn std::fmt::Display| {
-            Obstacle::new(Step::Addresses, format!("cannot listen on {address} ({error}): choose another address"))
+            RehearsalFailure::new(
+                Step::Addresses,
+                format!("cannot listen on {address} ({error}): choose another address"),
+            )
         };
         match address {
             Address::Tcp(socket) => {

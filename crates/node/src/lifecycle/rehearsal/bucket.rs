@@ -1,7 +1,7 @@
 //! Opens the bucket again, with the credentials and wrapping keys that are on disk now, and uses it as a start does.
 
 use super::files::{check_writable, is_same_directory};
-use super::{NextStart, Obstacle, Running};
+use super::{NextStart, RehearsalFailure, Running};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::guard::{ClaimState, position};
@@ -34,12 +34,12 @@ enum Content {
     Manifest(Box<ClusterManifest>),
 }
 
-pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
     let is_unchanged = running.is_some_and(|running| next.storage == running.started.storage);
     let mut outcome = take_steps(next, running, is_unchanged).await;
 
     let Some(running) = running else { return outcome };
-    if let Err(obstacle @ Obstacle { step: Step::Bucket, .. }) = &mut outcome {
+    if let Err(obstacle @ RehearsalFailure { step: Step::Bucket, .. }) = &mut outcome {
         // The next start may get the new bucket from its environment, which no rehearsal sees.
         obstacle.blocks_restart &= !(is_unchanged && is_leaving_bucket(running));
         // A start from the disk needs the data key too.
@@ -60,19 +60,22 @@ fn is_leaving_bucket(running: &Running) -> bool {
     registry.pending_move().is_some() || registry.store.guard.mismatch().is_some_and(|mismatch| mismatch.is_move())
 }
 
-fn failed(error: impl Display) -> Obstacle {
-    Obstacle::new(Step::Bucket, error)
+fn failed(error: impl Display) -> RehearsalFailure {
+    RehearsalFailure::new(Step::Bucket, error)
 }
 
-async fn take_steps(next: &NextStart, running: Option<&Running>, is_unchanged: bool) -> Result<(), Obstacle> {
+async fn take_steps(next: &NextStart, running: Option<&Running>, is_unchanged: bool) -> Result<(), RehearsalFailure> {
     let deadline = Instant::now() + TIMEOUT;
-    let late = |_| Obstacle { blocks_restart: !is_unchanged, ..failed(format!("no response within {TIMEOUT:?}")) };
+    let late =
+        |_| RehearsalFailure { blocks_restart: !is_unchanged, ..failed(format!("no response within {TIMEOUT:?}")) };
 
     let (found, is_store_up) = tokio::join!(timeout_at(deadline, find_cluster(next, running)), responds(running));
     // This is no outage if the running node gets a response. It then relies on something that a restart would lose, such as
     // credentials that it has cached.
-    let unless_outage =
-        |obstacle: Obstacle| Obstacle { blocks_restart: obstacle.blocks_restart || is_store_up, ..obstacle };
+    let unless_outage = |obstacle: RehearsalFailure| RehearsalFailure {
+        blocks_restart: obstacle.blocks_restart || is_store_up,
+        ..obstacle
+    };
     let Some((bucket, content)) = found.map_err(late).flatten().map_err(unless_outage)? else { return Ok(()) };
 
     timeout_at(deadline, use_bucket(bucket, content, next, running)).await.map_err(late)?
@@ -89,7 +92,7 @@ async fn responds(running: Option<&Running>) -> bool {
 async fn find_cluster(
     next: &NextStart,
     running: Option<&Running>,
-) -> Result<Option<(Arc<dyn Bucket>, Content)>, Obstacle> {
+) -> Result<Option<(Arc<dyn Bucket>, Content)>, RehearsalFailure> {
     // Taken before the read, so that a newer manifest does not make the bucket look old.
     let known = running.and_then(|running| running.node.0.registry.store.newest());
     let cache = if running.is_none() { read_cache(next).await } else { None };
@@ -100,9 +103,10 @@ async fn find_cluster(
     };
 
     // A voter starts from its disk while the bucket that it has used does not respond.
-    let content = read(&*bucket)
-        .await
-        .map_err(|(is_outage, obstacle)| Obstacle { blocks_restart: !(is_outage && is_own_bucket), ..obstacle })?;
+    let content = read(&*bucket).await.map_err(|(is_outage, obstacle)| RehearsalFailure {
+        blocks_restart: !(is_outage && is_own_bucket),
+        ..obstacle
+    })?;
     match running {
         // The node compares that bucket with what it knows by itself, and repairs it (R19).
         Some(_) if is_own_bucket => {}
@@ -121,7 +125,7 @@ async fn use_bucket(
     content: Content,
     next: &NextStart,
     running: Option<&Running>,
-) -> Result<(), Obstacle> {
+) -> Result<(), RehearsalFailure> {
     match next.storage.as_ref().filter(|storage| storage.directory().is_some()) {
         None => check_access(&*bucket, next, running).await?,
         // Files would belong to this user, who need not be the node's. And an empty directory may be a mount point.
@@ -132,14 +136,20 @@ async fn use_bucket(
     match (content, running) {
         (Content::Manifest(manifest), _) => {
             let keyring = Keyring::new(next.keys.clone(), bucket);
-            encryption::admit(&keyring, Some(&manifest)).await.map_err(|error| Obstacle::new(Step::WrappingKeys, error))
+            encryption::admit(&keyring, Some(&manifest))
+                .await
+                .map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error))
         }
         (_, Some(running)) => check_known_key(next, running).await,
         (_, None) => Ok(()),
     }
 }
 
-async fn check_access(bucket: &dyn Bucket, next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+async fn check_access(
+    bucket: &dyn Bucket,
+    next: &NextStart,
+    running: Option<&Running>,
+) -> Result<(), RehearsalFailure> {
     let once = AccessCheck::default();
     let Err(denied) = running.map_or(&once, |running| &running.access).run(bucket).await else { return Ok(()) };
 
@@ -159,14 +169,17 @@ async fn open(
     next: &NextStart,
     has_cluster: bool,
     running: Option<&Running>,
-) -> Result<Option<Arc<dyn Bucket>>, Obstacle> {
+) -> Result<Option<Arc<dyn Bucket>>, RehearsalFailure> {
     let Some(storage) = &next.storage else { return Ok(running.map(|running| running.buckets.control.clone())) };
     let Some(directory) = storage.directory() else { return open_writable(storage).await.map(Some) };
 
     let path = directory.clone();
     let exists = blocking(move || check_writable(&path).map(|()| path.exists())).await;
     if exists.map_err(failed)?.map_err(failed)? {
-        netsy_objects::open_read_only(storage).await.map(Some).map_err(|error| Obstacle::private(Step::Bucket, error))
+        netsy_objects::open_read_only(storage)
+            .await
+            .map(Some)
+            .map_err(|error| RehearsalFailure::private(Step::Bucket, error))
     } else if has_cluster {
         Err(failed(format!("{} does not exist: correct the settings, or mount it", directory.display())))
     } else {
@@ -174,9 +187,10 @@ async fn open(
     }
 }
 
-async fn open_writable(storage: &BucketConfig) -> Result<Arc<dyn Bucket>, Obstacle> {
+async fn open_writable(storage: &BucketConfig) -> Result<Arc<dyn Bucket>, RehearsalFailure> {
     let impatient = BucketConfig { retry_max_age: storage.retry_max_age.min(RETRY_AGE_MAX), ..storage.clone() };
-    let buckets = netsy_objects::open(&impatient).await.map_err(|error| Obstacle::private(Step::Bucket, error))?;
+    let buckets =
+        netsy_objects::open(&impatient).await.map_err(|error| RehearsalFailure::private(Step::Bucket, error))?;
     Ok(buckets.control)
 }
 
@@ -192,7 +206,7 @@ async fn is_in_use(bucket: &dyn Bucket, next: &NextStart, running: &Running) -> 
 }
 
 /// The error also says whether the store is unavailable, as opposed to refusing the request.
-async fn read(bucket: &dyn Bucket) -> Result<Content, (bool, Obstacle)> {
+async fn read(bucket: &dyn Bucket) -> Result<Content, (bool, RehearsalFailure)> {
     let object = bucket.get(layout::CLUSTER).await.map_err(|error| (error.is_retryable(), failed(error)))?;
     let Some(object) = object else { return Ok(Content::Nothing) };
     if let Ok(claim) = Claim::from_json(&object.bytes) {
@@ -214,7 +228,7 @@ fn check_new_location(
     known: Option<&ClusterManifest>,
     running: &Running,
     bucket: &dyn Bucket,
-) -> Result<(), Obstacle> {
+) -> Result<(), RehearsalFailure> {
     let store = &running.node.0.registry.store;
     let is_clusters = match content {
         Content::Nothing => false,
@@ -235,7 +249,7 @@ fn check_new_location(
 }
 
 /// R13, R28: a database starts only with a bucket of its own cluster, or with the one that it last used if that is empty.
-fn check_database(content: &Content, cache: &ClusterCache, bucket: &dyn Bucket) -> Result<(), Obstacle> {
+fn check_database(content: &Content, cache: &ClusterCache, bucket: &dyn Bucket) -> Result<(), RehearsalFailure> {
     let is_own = |found| cache.manifest.cluster_uid().zip(found).is_none_or(|(own, found)| own == found);
     let fits = match content {
         Content::Nothing => cache.is_from(bucket),
@@ -245,7 +259,7 @@ fn check_database(content: &Content, cache: &ClusterCache, bucket: &dyn Bucket) 
     if fits { Ok(()) } else { Err(lacks_cluster(bucket)) }
 }
 
-fn lacks_cluster(bucket: &dyn Bucket) -> Obstacle {
+fn lacks_cluster(bucket: &dyn Bucket) -> RehearsalFailure {
     let location = bucket_location(bucket.describe(), &bucket.endpoint());
     failed(format!(
         "the settings now name {location}, which does not hold this node's cluster: change them back, or first run `netsy \
@@ -254,7 +268,7 @@ fn lacks_cluster(bucket: &dyn Bucket) -> Obstacle {
 }
 
 /// Fails if the bucket holds a cluster of another name, or one that has left it.
-fn check_name(content: &Content, next: &NextStart) -> Result<(), Obstacle> {
+fn check_name(content: &Content, next: &NextStart) -> Result<(), RehearsalFailure> {
     match (content, &next.cluster_id) {
         (Content::Manifest(manifest), _) if let Some(destination) = manifest.moved_to() => {
             Err(failed(format!("the cluster has moved from this bucket to {}: name that one", destination.url)))
@@ -273,13 +287,13 @@ fn check_name(content: &Content, next: &NextStart) -> Result<(), Obstacle> {
 }
 
 /// Tries the wrapping keys on the data key that the node has cached. Sends no request.
-async fn check_known_key(next: &NextStart, running: &Running) -> Result<(), Obstacle> {
+async fn check_known_key(next: &NextStart, running: &Running) -> Result<(), RehearsalFailure> {
     let store = &running.node.0.registry.store;
     if let Some(manifest) = store.newest() {
         encryption::check_requirement(&next.keys, &manifest)
-            .map_err(|error| Obstacle::new(Step::WrappingKeys, error))?;
+            .map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error))?;
     }
 
     let Some(data_key) = store.keyring.current_object() else { return Ok(()) };
-    next.keys.check_offline(&data_key).await.map_err(|error| Obstacle::new(Step::WrappingKeys, error.reason))
+    next.keys.check_offline(&data_key).await.map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error.reason))
 }

@@ -1,20 +1,20 @@
 //! Opens the certificates and the data directory by their paths.
 
-use super::{NextStart, Obstacle, Running};
+use super::{NextStart, RehearsalFailure, Running};
 use crate::host::blocking;
 use crate::telemetry::rehearsals::Step;
 use netsy_localdb::LocalDb;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::path::Path;
 
-pub(super) async fn check_certificates(next: &NextStart) -> Result<(), Obstacle> {
+pub(super) async fn check_certificates(next: &NextStart) -> Result<(), RehearsalFailure> {
     let certificates = next.certificates();
     let checked = blocking(move || certificates.iter().try_for_each(|files| files.check())).await;
-    let checked = checked.map_err(|error| Obstacle::new(Step::Certificates, error))?;
-    checked.map_err(|error| Obstacle::new(Step::Certificates, error))
+    let checked = checked.map_err(|error| RehearsalFailure::new(Step::Certificates, error))?;
+    checked.map_err(|error| RehearsalFailure::new(Step::Certificates, error))
 }
 
-pub(super) async fn check_data_directory(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+pub(super) async fn check_data_directory(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
     let node = running.map(|running| &*running.node.0);
     let Some(directory) = node.map(|node| &node.config.data_dir).or(next.data_dir.as_ref()).cloned() else {
         return Ok(());
@@ -31,8 +31,8 @@ pub(super) async fn check_data_directory(next: &NextStart, running: Option<&Runn
         files.iter().try_for_each(|file| check_writable(file))?;
         readers.map_or(Ok(()), |readers| readers.rehearse_open()).map_err(|error| Denied::Database(Box::new(error)))
     };
-    let opened = blocking(open).await.map_err(|error| Obstacle::new(Step::DataDirectory, error))?;
-    opened.map_err(|error| Obstacle::new(Step::DataDirectory, error))?;
+    let opened = blocking(open).await.map_err(|error| RehearsalFailure::new(Step::DataDirectory, error))?;
+    opened.map_err(|error| RehearsalFailure::new(Step::DataDirectory, error))?;
 
     // A start during an outage needs this file, which only a change of the cluster would write again.
     if let Some(node) = node {

@@ -14,7 +14,7 @@ pub(super) mod task;
 pub use next_start::{NextStart, SettingsReader, Side, StartSettings};
 pub(crate) use peers::dial_back;
 
-use crate::api::Node;
+use crate::handle::Node;
 use crate::telemetry::rehearsals::{Depth, Step};
 use netsy_objects::Buckets;
 use netsy_objects::probe::AccessCheck;
@@ -22,7 +22,7 @@ use std::fmt::Display;
 
 /// Why a step of the start would fail.
 #[derive(Clone, Debug)]
-pub struct Obstacle {
+pub struct RehearsalFailure {
     pub step: Step,
     pub error: String,
     /// The error may quote a file, so the status, which needs no credentials, must not show it.
@@ -31,7 +31,7 @@ pub struct Obstacle {
     blocks_restart: bool,
 }
 
-impl Obstacle {
+impl RehearsalFailure {
     fn new(step: Step, error: impl Display) -> Self {
         Self { step, error: error.to_string(), is_private: false, blocks_restart: true }
     }
@@ -55,11 +55,11 @@ struct Running {
 }
 
 /// Rehearses the `next` start outside a node. Returns the first obstacle of each step.
-pub async fn rehearse(next: &NextStart, depth: Depth) -> Vec<Obstacle> {
+pub async fn rehearse(next: &NextStart, depth: Depth) -> Vec<RehearsalFailure> {
     take_steps(next, depth, None).await
 }
 
-async fn take_steps(next: &NextStart, depth: Depth, running: Option<&Running>) -> Vec<Obstacle> {
+async fn take_steps(next: &NextStart, depth: Depth, running: Option<&Running>) -> Vec<RehearsalFailure> {
     // This comes first, because it reloads the certificates with which the new connections are made.
     let mut outcomes = vec![files::check_certificates(next).await];
 

@@ -1,7 +1,7 @@
 //! What a start takes from its settings, and whether that still describes the running node.
 
 use super::files::is_same_directory;
-use super::{Obstacle, Running};
+use super::{RehearsalFailure, Running};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::name::accepts_name;
 use crate::config::NodeConfig;
@@ -63,10 +63,10 @@ impl NextStart {
 }
 
 /// Fails if the settings now name another data directory, cluster or member than the running node's.
-pub(super) async fn check_identity(next: &NextStart, running: Option<&Running>) -> Result<(), Obstacle> {
+pub(super) async fn check_identity(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
     let Some(Running { node, started, .. }) = running else { return Ok(()) };
     let node = &*node.0;
-    let changed = |what: String| Err(Obstacle::new(Step::Settings, what));
+    let changed = |what: String| Err(RehearsalFailure::new(Step::Settings, what));
 
     if let Some((other, own)) = next.data_dir.as_ref().zip(started.data_dir.as_ref())
         && !is_same_directory(other, own).await
@@ -94,7 +94,10 @@ pub(super) async fn check_identity(next: &NextStart, running: Option<&Running>) 
     let registrations = node.registry.known_registrations().to_vec();
     let cache = ClusterCache { node_id: me.clone(), manifest, registrations };
     let mut config = NodeConfig::clone(&node.config);
-    flags.resolve_from_disk(&mut config, &cache).await.map_err(|refusal| Obstacle::new(Step::Settings, refusal))?;
+    flags
+        .resolve_from_disk(&mut config, &cache)
+        .await
+        .map_err(|refusal| RehearsalFailure::new(Step::Settings, refusal))?;
     if config.node_id != *me {
         return changed(format!(
             "the name and peer URLs are now those of {}, not {me}: change them back",

@@ -1,8 +1,8 @@
 //! Opens a new connection to each peer, as the next process would have to.
 
-use crate::api::{Components, Node};
 use crate::cluster::description::{DescribeError, Description, probe};
 use crate::cluster::peer_call::PeerCall;
+use crate::handle::{Components, Node};
 use crate::telemetry::conditions::{Kind, Occurrence};
 use bytes::Bytes;
 use futures::future::{join_all, select_ok};

@@ -1,7 +1,7 @@
 //! Decides when a running node rehearses its restart, and reports the outcome as conditions.
 
-use super::{NextStart, Obstacle, Running, StartSettings, bucket, take_steps};
-use crate::api::Node;
+use super::{NextStart, RehearsalFailure, Running, StartSettings, bucket, take_steps};
+use crate::handle::Node;
 use crate::host::blocking;
 use crate::host::clock::unix_millis;
 use crate::telemetry::conditions::{Kind, Occurrence};
@@ -36,7 +36,8 @@ pub(crate) async fn run(node: Node, settings: StartSettings, buckets: Buckets, p
         let began = Instant::now();
 
         let read = read_again.clone();
-        let read = blocking(move || read.map(|read| read().map_err(|error| Obstacle::private(Step::Settings, error))));
+        let read =
+            blocking(move || read.map(|read| read().map_err(|error| RehearsalFailure::private(Step::Settings, error))));
         let (next, mut obstacles) = match read.await.ok().flatten() {
             Some(Ok(next)) => (next, vec![]),
             Some(Err(obstacle)) => (running.started.clone(), vec![obstacle]),
@@ -70,11 +71,11 @@ fn refresh_verdict(Node(node): &Node) {
     }
 }
 
-fn report(Node(node): &Node, next: &NextStart, obstacles: Vec<Obstacle>) {
+fn report(Node(node): &Node, next: &NextStart, obstacles: Vec<RehearsalFailure>) {
     let certificate = obstacles.iter().find(|obstacle| obstacle.step == Step::Certificates);
     node.driver.set_unusable_certificate(certificate.map(|obstacle| obstacle.error.clone()));
 
-    let occurrences = obstacles.into_iter().map(|Obstacle { step, error, is_private, blocks_restart }| {
+    let occurrences = obstacles.into_iter().map(|RehearsalFailure { step, error, is_private, blocks_restart }| {
         let shown = if is_private { "`condition_raised` in the node's log has the error" } else { &error };
         Occurrence {
             subject: step.name().to_owned(),

@@ -84,7 +84,7 @@ impl Newcomer<'_> {
         let Some(last_start) = cache.own() else { return Ok(()) };
 
         // In the place of the last start, the lock on the data directory excludes a second process.
-        let is_in_same_place = owner::place(data_dir).is_some_and(|place| last_start.is_at(place));
+        let is_in_same_place = owner::lock_file_id(data_dir).is_some_and(|place| last_start.is_at(place));
         if is_in_same_place {
             return Ok(());
         }

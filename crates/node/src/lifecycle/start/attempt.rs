@@ -2,7 +2,7 @@
 
 use super::ask_members::Newcomer;
 use super::database::{ClusterBinding, Database};
-use super::facts::{Assessment, BucketView, Inquiry};
+use super::facts::{Assessment, BucketView, StartChecks};
 use super::owner::OwnerCheck;
 use super::plan::{Disk, Owner, StartPlan};
 use super::{Opened, damaged, empty_disks, older_nodes};
@@ -132,8 +132,8 @@ impl Attempt {
                     (StartPlan::Challenge, Some(view)) => {
                         // The seconds that a challenge takes must not make the bucket look slow.
                         self.deadline = None;
-                        let inquiry = self.inquiry(&access);
-                        match OwnerCheck::of(&inquiry, view).challenge().await {
+                        let checks = self.checks(&access);
+                        match OwnerCheck::of(&checks, view).challenge().await {
                             Ok(()) => assessment.facts.owner = Owner::Absent,
                             Err(failure) => assessment.record(failure, &access.store)?,
                         }
@@ -279,9 +279,9 @@ impl Attempt {
         ClusterBinding { uid, ..ClusterBinding::default() }
     }
 
-    fn inquiry<'a>(&'a self, access: &'a Access) -> Inquiry<'a> {
+    fn checks<'a>(&'a self, access: &'a Access) -> StartChecks<'a> {
         let database = self.database.as_ref();
-        Inquiry {
+        StartChecks {
             settings: &self.settings,
             store: &access.store,
             log: self.object_log(access),
@@ -301,7 +301,7 @@ impl Attempt {
         let mut assessment = Assessment::new(Disk::Dependent);
         let view = match view {
             Ok(view) => {
-                self.has_moved_here = self.inquiry(access).has_moved_here(&view);
+                self.has_moved_here = self.checks(access).has_moved_here(&view);
                 if let Err(failure) = self.examine(access, &view, &mut assessment).await {
                     assessment.record(failure, store)?;
                 }
@@ -408,8 +408,8 @@ impl Attempt {
             assessment.facts.owner = Owner::Absent;
         }
 
-        let inquiry = self.inquiry(access);
-        self.limit().run(inquiry.gather(view, &mut assessment.facts)).await
+        let checks = self.checks(access);
+        self.limit().run(checks.gather(view, &mut assessment.facts)).await
     }
 
     /// Checks the database when the bucket could not be read in full. Uses the cache, and whatever the bucket did
@@ -428,12 +428,12 @@ impl Attempt {
             flags.resolve_from_disk(&mut self.settings.config, cache).await?;
         }
 
-        let inquiry = self.inquiry(access);
+        let checks = self.checks(access);
         let store = &access.store;
         let stored_manifest = store.newest();
-        inquiry.check_same_cluster(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
+        checks.check_same_cluster(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
 
-        let database = inquiry.identity.as_ref().map(|identity| identity.incarnation);
+        let database = checks.identity.as_ref().map(|identity| identity.incarnation);
         let is_evidence = |registration: &Registration| match store.guard.mismatch() {
             None => true,
             // A member's removal stays true although the bucket has lost other objects.
@@ -444,7 +444,7 @@ impl Attempt {
         let registration = registration.filter(is_evidence);
 
         let manifest = stored_manifest.as_ref().unwrap_or(&cache.manifest);
-        assessment.facts.registered = inquiry.judge(registration.as_ref(), Some(manifest))?;
+        assessment.facts.registered = checks.judge(registration.as_ref(), Some(manifest))?;
         Ok(())
     }
 
@@ -487,10 +487,10 @@ impl Attempt {
 
         let mut database = self.database.take().ok_or_else(not_open)?;
         let identity = Some(database.identity.clone());
-        let inquiry = Inquiry { identity, binding: database.binding, ..self.inquiry(access) };
+        let checks = StartChecks { identity, binding: database.binding, ..self.checks(access) };
         let registering = async {
             encryption::admit(&store.keyring, manifest).await?;
-            let registration = inquiry.register(view, &mut database).await?;
+            let registration = checks.register(view, &mut database).await?;
             Ok((registration, store.registrations().await?))
         };
         let registered = self.limit().run(registering).await;

@@ -5,11 +5,11 @@
 
 use super::database::quarantine_database;
 use super::former_vote::{Removal, bucket_has_all};
-use crate::api::Node;
 use crate::cluster::convert::from_stored;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
+use crate::handle::Node;
 use crate::host::{blocking, report_files};
 use crate::integrity::{DAMAGE_REPORTS, REBUILDS};
 use async_trait::async_trait;

@@ -2,8 +2,8 @@
 
 use super::facts::BucketView;
 use super::owner::survey_cluster;
-use crate::api::Node;
 use crate::cluster::manifest_store::ManifestStore;
+use crate::handle::Node;
 use crate::host::clock::unix_millis;
 use crate::lifecycle::settings::NodeSettings;
 use crate::membership::operator::end_at;

@@ -116,7 +116,7 @@ impl Assessment {
 }
 
 /// One process, its database and its bucket.
-pub(super) struct Inquiry<'a> {
+pub(super) struct StartChecks<'a> {
     pub(super) settings: &'a NodeSettings,
     pub(super) store: &'a ManifestStore,
     pub(super) log: ObjectLog,
@@ -128,7 +128,7 @@ pub(super) struct Inquiry<'a> {
     pub(super) term_starts: Vec<TermStart>,
 }
 
-impl Inquiry<'_> {
+impl StartChecks<'_> {
     /// Checks the database against the bucket, fills in `facts`, and fails at the first obstacle.
     pub(super) async fn gather(&self, view: &BucketView, facts: &mut Facts) -> Result<(), StartFailure> {
         let node_id = &self.settings.config.node_id;

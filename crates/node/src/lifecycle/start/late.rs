@@ -1,15 +1,15 @@
 //! Registers a node that runs from its disk alone, once the plan of a start allows it (R11).
 
 use super::database::{ClusterBinding, report_backup};
-use super::facts::{Assessment, BucketView, Inquiry};
+use super::facts::{Assessment, BucketView, StartChecks};
 use super::owner::OwnerCheck;
 use super::plan::{Disk, Owner, StartPlan};
 use super::register::LocalWrites;
 use super::{RETRY_PAUSE_MAX, wait_for_bucket};
-use crate::api::{Components, Node};
 use crate::cluster::encryption;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::{Ended, StartError, Unavailable};
+use crate::handle::{Components, Node};
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use async_trait::async_trait;
@@ -58,7 +58,7 @@ impl LateRegistration {
         let cache = cache.as_ref();
 
         // A mismatch with what is `known` leads to a refill, which R28 allows only where the node last registered. At a
-        // new location, the inquiry instead refuses a bucket that lacks anything.
+        // new location, the checks instead refuse a bucket that lacks anything.
         let is_same_location = cache.is_some_and(|cache| cache.is_from(&*self.buckets.control));
         let known = if is_same_location { registry.store.known() } else { None };
         let control = self.buckets.control.clone();
@@ -73,30 +73,31 @@ impl LateRegistration {
         let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
 
         let term_starts = local.term_starts.all();
-        let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding, term_starts };
-        self.follow_plan(&inquiry).await
+        let checks =
+            StartChecks { settings, store: &store, log, cache, identity: Some(identity), binding, term_starts };
+        self.follow_plan(&checks).await
     }
 
     /// Gathers the facts and follows their plan. A failed step becomes a fact for the next plan. Succeeds once the
     /// running node has registered or ended, and fails if it stays unregistered.
-    async fn follow_plan(&self, inquiry: &Inquiry<'_>) -> Result<(), StartFailure> {
+    async fn follow_plan(&self, checks: &StartChecks<'_>) -> Result<(), StartFailure> {
         let driver = &self.node.0.driver;
-        let store = inquiry.store;
+        let store = checks.store;
 
         let view = BucketView::read(store).await?;
         let mut assessment = Assessment::new(Disk::Serving);
-        if let Err(failure) = inquiry.gather(&view, &mut assessment.facts).await {
+        if let Err(failure) = checks.gather(&view, &mut assessment.facts).await {
             assessment.record(failure, store)?;
         }
 
         loop {
             match assessment.facts.plan() {
-                StartPlan::Register => match self.register(inquiry, &view).await {
+                StartPlan::Register => match self.register(checks, &view).await {
                     Ok(()) => return Ok(()),
                     Err(failure) => assessment.record(failure, store)?,
                 },
                 // A challenge succeeds if no other live process has this node's name or the prefix.
-                StartPlan::Challenge => match OwnerCheck::of(inquiry, &view).challenge().await {
+                StartPlan::Challenge => match OwnerCheck::of(checks, &view).challenge().await {
                     Ok(()) => assessment.facts.owner = Owner::Absent,
                     Err(failure) => assessment.record(failure, store)?,
                 },
@@ -116,15 +117,15 @@ impl LateRegistration {
     }
 
     /// Writes the registration, and lets the running node use the bucket.
-    async fn register(&self, inquiry: &Inquiry<'_>, view: &BucketView) -> Result<(), StartFailure> {
+    async fn register(&self, checks: &StartChecks<'_>, view: &BucketView) -> Result<(), StartFailure> {
         let Components { registry, driver, .. } = &*self.node.0;
 
         // The cluster's identity has been checked by now, so the keyring in use never loads another cluster's key.
         encryption::admit(&registry.store.keyring, view.manifest.as_ref()).await?;
 
         // Even a failed registration may have settled the cluster's identity, which the running node must then share.
-        let registered = inquiry.register(view, &mut self.node.clone()).await;
-        if let Some(uid) = inquiry.store.cluster_uid() {
+        let registered = checks.register(view, &mut self.node.clone()).await;
+        if let Some(uid) = checks.store.cluster_uid() {
             registry.store.bind(uid);
         }
 

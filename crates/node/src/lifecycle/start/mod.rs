@@ -20,10 +20,10 @@ mod older_nodes;
 mod owner;
 mod plan;
 mod register;
+mod replaced_cluster;
 mod stopped_cluster;
 #[cfg(test)]
 mod tests;
-mod way_back;
 mod wiring;
 
 use super::settings::NodeSettings;
@@ -70,7 +70,7 @@ impl Opened {
     pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
         let bucket = buckets.control.clone();
         Box::pin(Self::attempt(settings, buckets).or_else(move |failure| async move {
-            Err(way_back::explain(failure, &settings.config.data_dir, &*bucket).await.into_error())
+            Err(replaced_cluster::explain(failure, &settings.config.data_dir, &*bucket).await.into_error())
         }))
     }
 

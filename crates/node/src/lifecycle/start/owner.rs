@@ -3,7 +3,7 @@
 //! This protects availability only. An owner that is paused or cut off from everything is replaced, and R11 keeps the
 //! cluster safe.
 
-use super::facts::{BucketView, Inquiry};
+use super::facts::{BucketView, StartChecks};
 use super::plan::Owner;
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::ClusterCache;
@@ -34,7 +34,7 @@ const CHALLENGE_RESPONSE: Duration = Duration::from_millis(1_500);
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Identifies the data directory's lock file until the machine restarts. Two processes cannot hold it at once.
-pub(super) fn place(data_dir: &Path) -> Option<u64> {
+pub(super) fn lock_file_id(data_dir: &Path) -> Option<u64> {
     if let Some(simulator) = simulation::current() {
         // The file system's reuse of inodes is not deterministic.
         return Some(fnv1a(data_dir.as_os_str().as_encoded_bytes()) ^ simulator.boot_id());
@@ -85,18 +85,18 @@ enum Survey {
 
 impl<'a> OwnerCheck<'a> {
     /// Prepares the check that no live process has the starting node's name or the bucket's prefix.
-    pub(super) fn of(inquiry: &Inquiry<'a>, view: &BucketView) -> Self {
-        let mut check = Self::for_name(inquiry.settings, inquiry.store, &inquiry.settings.config.node_id, view.uid);
-        check.is_new = inquiry.binding.is_unused;
-        check.cached = inquiry.cache.map_or(&[], |cache| &cache.registrations);
-        if inquiry.holds_vote(view.manifest.as_ref()) {
-            check.voter = inquiry.identity.as_ref().map(|identity| identity.incarnation);
+    pub(super) fn of(checks: &StartChecks<'a>, view: &BucketView) -> Self {
+        let mut check = Self::for_name(checks.settings, checks.store, &checks.settings.config.node_id, view.uid);
+        check.is_new = checks.binding.is_unused;
+        check.cached = checks.cache.map_or(&[], |cache| &cache.registrations);
+        if checks.holds_vote(view.manifest.as_ref()) {
+            check.voter = checks.identity.as_ref().map(|identity| identity.incarnation);
         }
 
         // "Here" is this data directory, since the machine last booted. A process anywhere else may run on a copied
         // disk, and where the voters elect, a majority of copies could serve by itself.
         let stored = view.registrations.iter().find(|registration| registration.node_id == *check.node);
-        let cached = inquiry.cache.and_then(ClusterCache::own);
+        let cached = checks.cache.and_then(ClusterCache::own);
         let has_run_here = stored.into_iter().chain(cached).any(|registration| check.is_here(registration));
         let voters_elect = Authority::of(view.manifest.as_ref(), false) != Authority::Bucket;
         check.must_hear_cluster = rules::must_hear_cluster(voters_elect, has_run_here);
@@ -110,7 +110,7 @@ impl<'a> OwnerCheck<'a> {
         node: &'a NodeId,
         uid: Option<ClusterIdentity>,
     ) -> Self {
-        let place = place(&settings.config.data_dir);
+        let place = lock_file_id(&settings.config.data_dir);
         Self { settings, store, node, uid, place, is_new: false, voter: None, must_hear_cluster: false, cached: &[] }
     }
 
@@ -208,7 +208,7 @@ impl<'a> OwnerCheck<'a> {
             }
         }
 
-        let reaches_registered_node = responses.iter().any(|response| rules::vouches(&response.description));
+        let reaches_registered_node = responses.iter().any(|response| rules::is_registered(&response.description));
         if reaches_registered_node {
             return Ok(Survey::Clear);
         }

@@ -1,7 +1,7 @@
 //! Registration, which a process must complete before it may use the bucket (R11).
 
 use super::database::{ClusterBinding, Database};
-use super::facts::{BucketView, Inquiry};
+use super::facts::{BucketView, StartChecks};
 use super::plan::Registered;
 use super::{former_vote, owner};
 use crate::cluster::cache::ClusterCache;
@@ -39,7 +39,7 @@ impl LocalWrites for Database {
     }
 }
 
-impl Inquiry<'_> {
+impl StartChecks<'_> {
     /// Binds the database to the cluster, raises its boot counter, and writes the registration, which it returns. Fails with
     /// [`StartError::Behind`] if another process has superseded the database since the facts were gathered.
     pub(super) async fn register(
@@ -160,7 +160,7 @@ impl Inquiry<'_> {
         registration.set_probed_endpoint(&store.bucket.endpoint());
         registration.set_stated_durability(settings.stated_durability);
         registration.set_trusted_cas(&settings.trusted_cas);
-        if let Some(place) = owner::place(&config.data_dir) {
+        if let Some(place) = owner::lock_file_id(&config.data_dir) {
             registration.set_place(place);
         }
 

@@ -2,9 +2,9 @@
 
 use super::database::Database;
 use super::*;
-use crate::api::Node;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::control::mark_stopped;
+use crate::handle::Node;
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::refusal::Refusal;
 use crate::test_nodes::{alone, buckets, eventually, wait_for};

@@ -3,7 +3,6 @@
 use super::database::{Database, Local};
 use super::late::LateRegistration;
 use super::{Opened, empty_disks, first_elections, former_vote, stopped_cluster};
-use crate::api::{Components, Node};
 use crate::apply::AppliedState;
 use crate::apply::applier::Applier;
 use crate::apply::load::store_config;
@@ -24,6 +23,7 @@ use crate::config::NodeConfig;
 use crate::driver::lost_commits::LOST_COMMIT_REPORTS;
 use crate::driver::{Context, Driver, Workers};
 use crate::error::{StartError, Unavailable};
+use crate::handle::{Components, Node};
 use crate::host::Host;
 use crate::host::clock::boot_millis;
 use crate::host::random::random_128;
@@ -31,7 +31,7 @@ use crate::integrity::{DAMAGE_REPORTS, Integrity};
 use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::lifecycle::background::{
-    complete_until, discovery, durability, feature_level, hidden, housekeeping, nospace, stall,
+    complete_until, discovery, durability, feature_level, housekeeping, nospace, stall, undialable,
 };
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::lifecycle::rehearsal;
@@ -129,7 +129,7 @@ impl Node {
             host.spawn_until_stop("discovery of peers", discovery);
         }
 
-        host.spawn_until_stop("listings while hidden", hidden::run(peers.clone(), driver.clone()));
+        host.spawn_until_stop("listings while undialable", undialable::run(peers.clone(), driver.clone()));
         host.spawn_until_stop("member list", driver.clone().follow_member_list());
         host.spawn_until_stop("recording starts", node.clone().record_starts());
         host.spawn_until_stop("forgetting departed nodes", node.clone().forget_departed_nodes());

@@ -1,7 +1,7 @@
 //! What every program that runs a node does when the node ends.
 
-use crate::api::Node;
 use crate::error::{Ended, StartError, StopError, Unavailable};
+use crate::handle::Node;
 use futures::future::BoxFuture;
 
 /// The result of [`Node::close`].

@@ -2,9 +2,9 @@
 
 pub(crate) mod close;
 
-use crate::api::{Components, Node};
 use crate::cluster::Registry;
 use crate::error::{Ended, StartError, StopError, Unavailable};
+use crate::handle::{Components, Node};
 use crate::host::{blocking, failpoint};
 use crate::lifecycle::start::database::quarantine_database;
 use crate::log::progress::save_progress;

@@ -1,7 +1,7 @@
 //! Leases.
 
-use crate::api::Node;
 use crate::error::NodeError;
+use crate::handle::Node;
 use crate::lease::LeaseInfo;
 use crate::write::proposal::Written;
 use netsy_api::ids::{LeaseId, Revision, Session, Term};

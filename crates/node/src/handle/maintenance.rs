@@ -1,11 +1,11 @@
 //! Defragmentation, hashes and the size of key prefixes.
 
-use crate::api::Node;
 use crate::apply::history::StoredValues;
 use crate::apply::store::Generation;
 use crate::apply::usage::{self, UsageError};
 use crate::compaction::free_pages;
 use crate::error::NodeError;
+use crate::handle::Node;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::operator::{UsageRequest, UsageResponse};
 use netsy_mvcc::{HashKv, QuotaUsage};

@@ -9,7 +9,6 @@ mod lease;
 pub(crate) mod maintenance;
 mod migration;
 
-use crate::api::forward::Forwarded;
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::cluster::cache::CacheWriter;
@@ -20,6 +19,7 @@ use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::error::{Ended, NodeError, Unavailable};
+use crate::handle::forward::Forwarded;
 use crate::host::Host;
 use crate::integrity::{Integrity, IntegrityStatus};
 use crate::latency::LatencyMonitor;

@@ -1,8 +1,8 @@
 //! Reads and writes.
 
-use crate::admission::Flow;
-use crate::api::Node;
 use crate::error::NodeError;
+use crate::fair_queue::Flow;
+use crate::handle::Node;
 use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::catch_up::{self, requested_by_txn, requested_revision};
 use crate::read::linearized;

@@ -1,8 +1,8 @@
 //! Turns encryption on, rotates the data key, and records when the last plaintext has left the bucket.
 
-use crate::api::Node;
 use crate::cluster::encryption::load_everywhere;
 use crate::error::ChangeError;
+use crate::handle::Node;
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::encryption::manage::{self, Others};
 use netsy_bucket::verify::usage;

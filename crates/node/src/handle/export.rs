@@ -1,8 +1,8 @@
 //! A consistent view of the whole state, for copying it while writes and compactions continue.
 
-use crate::api::Node;
 use crate::apply::store::Generation;
 use crate::error::NodeError;
+use crate::handle::Node;
 use crate::host::clock::{boot_millis, unix_millis};
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::record::Migration;

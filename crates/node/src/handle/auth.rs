@@ -1,9 +1,9 @@
 //! Reading and changing users and roles.
 
-use crate::api::Node;
 use crate::apply::records::{MARGIN_MS, STALENESS_MS_MAX};
 use crate::cluster::token_keys::TokenKeys;
 use crate::error::NodeError;
+use crate::handle::Node;
 use crate::host::clock::boot_millis;
 use crate::read::budget::Reservation;
 use crate::write::proposal::{Change, Proposal, Written};

@@ -1,7 +1,7 @@
 //! Finding the Primary and forwarding requests to it.
 
-use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
+use crate::handle::Node;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use netsy_api::ids::NodeId;

@@ -1,9 +1,9 @@
 //! What a migration from a running etcd needs of the node. `netsy-service` runs it.
 
-use crate::api::Node;
 use crate::cluster::broadcast::call_everywhere;
 use crate::cluster::peer_call::PeerCall;
 use crate::error::{ChangeError, NodeError};
+use crate::handle::Node;
 use crate::read::budget::Reservation;
 use crate::write::proposal::{Change, Proposal};
 use bytes::Bytes;
