@@ -291,14 +291,14 @@ mod tests {
         let put = |bytes| {
             WriteRequest::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
         };
-        let gate = node.0.proposer.gate.clone();
+        let gate = node.components.proposer.gate.clone();
         // Committed writes are now neither applied nor acknowledged.
-        let guard = node.0.driver.pause_commands().await;
+        let guard = node.components.driver.pause_commands().await;
         let writer = node.clone();
         let large = put(1 << 20);
-        let before = node.0.state.applied_index();
+        let before = node.components.state.applied_index();
         let written = tokio::spawn(async move { writer.write(large).await });
-        eventually("the commit", || node.0.driver.committed() != before).await;
+        eventually("the commit", || node.components.driver.committed() != before).await;
         written.abort();
         assert!(written.await.is_err(), "the client gave up");
         let left = gate.free_bytes();
@@ -318,17 +318,18 @@ mod tests {
     async fn a_queued_write_lets_leases_pass_and_is_forwarded_when_the_term_ends() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
-        let enter =
-            |_| node.0.proposer.gate.enter(1 << 20, || Flow::of(&Writer::Unknown, b"/flood/k")).expect("memory");
+        let enter = |_| {
+            node.components.proposer.gate.enter(1 << 20, || Flow::of(&Writer::Unknown, b"/flood/k")).expect("memory")
+        };
         let flood: Vec<Admission> = (0..20).map(enter).collect();
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
         let mut written = Box::pin(node.write(put()));
         assert!(futures::poll!(&mut written).is_pending());
         node.lease_grant(netsy_api::ids::LeaseId(7), 60).await.expect("it needs no turn");
-        node.0.driver.depose(node.term());
+        node.components.driver.depose(node.term());
         assert_eq!(written.await, Err(Unavailable::NotPrimary.into()));
         drop(flood);
-        assert_eq!(node.0.proposer.gate.free_bytes(), memory::PENDING_WRITES.bytes() as u64);
+        assert_eq!(node.components.proposer.gate.free_bytes(), memory::PENDING_WRITES.bytes() as u64);
         node.serving().await.expect("serves again");
         node.finish().await;
     }

@@ -75,7 +75,7 @@ impl HungDisk {
     pub(crate) async fn of(node: &Node) -> Self {
         let (began, begins) = oneshot::channel();
         let (resumed, hangs) = mpsc::channel();
-        let thread = node.0.log_thread.clone();
+        let thread = node.components.log_thread.clone();
         let hang = move |_: &mut localdb::Writer| {
             let _ = began.send(());
             // Returns when the sender is dropped.

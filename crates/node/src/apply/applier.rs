@@ -465,9 +465,9 @@ mod tests {
         let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         a.write(put("k".into(), 1)).await.expect("a write");
-        b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+        b.components.state.wait_applied(a.components.state.applied_index()).await.expect("it has come");
         // Stop the thread but keep the node running.
-        let applier = b.0.driver.applier();
+        let applier = b.components.driver.applier();
         let owners = Arc::strong_count(applier);
         applier.stop();
         eventually("the thread to drop the applier", || Arc::strong_count(applier) < owners).await;
@@ -476,13 +476,13 @@ mod tests {
         let mut applied = false;
         for _ in 0..5 {
             a.write(put("k".into(), 1)).await.expect("a write");
-            let written = a.0.state.applied_index();
+            let written = a.components.state.applied_index();
             eventually("the replica to handle the commit", || {
                 let queue = applier.queue.lock();
                 queue.target >= written && !queue.applying
             })
             .await;
-            applied = b.0.state.applied_index() >= written;
+            applied = b.components.state.applied_index() >= written;
             if applied {
                 break;
             }
@@ -503,10 +503,13 @@ mod tests {
         let revision = a.write(put("k".into(), 1)).await.expect("a write").revision;
         b.wait_revision(revision).await.expect("applied from memory");
 
-        let applier = b.0.driver.applier();
+        let applier = b.components.driver.applier();
         applier.unchecked.lock().as_mut().expect("an entry that is not stored").1.0 += 1;
         disk.resume().await;
-        eventually("the node to halt", || b.0.host.failure().is_some_and(|why| why.contains("ends at position"))).await;
+        eventually("the node to halt", || {
+            b.components.host.failure().is_some_and(|why| why.contains("ends at position"))
+        })
+        .await;
         for node in [b, a] {
             node.finish().await;
         }
@@ -526,7 +529,7 @@ mod tests {
                 }
             }
         }
-        b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+        b.components.state.wait_applied(a.components.state.applied_index()).await.expect("it has come");
         let hash = a.hash_kv(Revision(0)).await.expect("a hash");
         assert_eq!(b.hash_kv(Revision(0)).await.expect("a hash"), hash);
         for node in [b, a] {

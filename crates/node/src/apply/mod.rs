@@ -193,12 +193,12 @@ mod tests {
     async fn a_write_wakes_no_background_task() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
-        let compaction = node.0.state.watch_compact_revision();
+        let compaction = node.components.state.watch_compact_revision();
         let notified = || compaction.has_changed().expect("the node is there");
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
         node.write(put()).await.expect("a write");
         let revision = node.write(put()).await.expect("a write").revision;
-        assert_eq!(node.0.state.applied.receiver_count(), 0, "nobody waits for an entry");
+        assert_eq!(node.components.state.applied.receiver_count(), 0, "nobody waits for an entry");
         assert!(!notified());
         node.write(WriteRequest::Compact { revision }).await.expect("compacted");
         assert!(notified());

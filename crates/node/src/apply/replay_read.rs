@@ -203,7 +203,7 @@ mod tests {
             let success = ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
             node.write(WriteRequest::Txn(TxnRequest { success, ..TxnRequest::default() })).await.expect("a write");
         }
-        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+        node.components.local.wait_durable(node.components.state.applied_index()).await.expect("durable");
         node
     }
 
@@ -213,7 +213,10 @@ mod tests {
         let mut events = vec![];
         let mut batches = 0;
         while request.from <= request.until {
-            let batch = request.read(&node.0.state.store, &node.0.local.readers).expect("read").expect("complete");
+            let batch = request
+                .read(&node.components.state.store, &node.components.local.readers)
+                .expect("read")
+                .expect("complete");
             assert!((request.from..=request.until).contains(&batch.through));
             events.extend(batch.revisions.into_iter().flat_map(|revision| revision.events));
             request.from = batch.through.next();

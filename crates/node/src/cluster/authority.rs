@@ -51,7 +51,7 @@ mod tests {
     async fn the_disks_are_in_charge_only_with_a_commit_quorum_or_a_delegation() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = crate::test_nodes::alone(directory.path(), |_| ()).await;
-        let mut manifest = node.0.registry.store.newest().expect("a manifest");
+        let mut manifest = node.components.registry.store.newest().expect("a manifest");
         node.finish().await;
         let voter = netsy_bucket::control::manifest::VoterId {
             node_id: manifest.primary.node_id.clone(),

@@ -214,7 +214,7 @@ mod tests {
     async fn a_failed_save_is_reported_until_one_succeeds() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
-        let cache = &node.0.cache;
+        let cache = &node.components.cache;
         let obstacle = cache.data_dir.join(format!("{FILE_NAME}.new"));
         {
             // The lock keeps a write from using that name meanwhile.

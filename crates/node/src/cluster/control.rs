@@ -581,7 +581,7 @@ mod tests {
         let aside = directory.path().join("aside");
         std::fs::rename(&manifest, &aside).expect("moved");
         std::fs::remove_file(&lock).expect("removed");
-        let reads = || node.0.metrics.store.of(ObjectKind::Elector).reads.count_of(CallOutcome::Missing);
+        let reads = || node.components.metrics.store.of(ObjectKind::Elector).reads.count_of(CallOutcome::Missing);
         let before = reads();
         crate::test_nodes::eventually("two attempts", || lock.exists() || reads() >= before + 3).await;
         assert!(!lock.exists());

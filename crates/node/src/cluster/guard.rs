@@ -336,7 +336,7 @@ mod tests {
     async fn a_manifest_is_judged_by_its_identity_and_then_by_its_position() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
-        let base = node.0.registry.store.newest().expect("a manifest");
+        let base = node.components.registry.store.newest().expect("a manifest");
         node.finish().await;
         let at = |term, config_version| ClusterManifest { term: Term(term), config_version, ..base.clone() };
         let known = KnownBucket {

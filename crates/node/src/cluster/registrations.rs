@@ -222,7 +222,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = crate::test_nodes::alone(directory.path(), |_| ()).await;
         node.finish().await;
-        let registry = &node.0.registry;
+        let registry = &node.components.registry;
         registry.set_registrations(vec![registration(1, 5)], true);
         for (started, known) in [((1, 4), (1, 5)), ((1, 6), (1, 6)), ((2, 1), (2, 1))] {
             registry.observe_start(registration(started.0, started.1));

@@ -158,7 +158,7 @@ mod tests {
             node.write(WriteRequest::Put(put)).await.expect("a write");
             tokio::time::sleep(Duration::from_secs(2)).await;
             let term = node.term();
-            node.0.driver.depose(term);
+            node.components.driver.depose(term);
             node.serving().await.expect("serves again");
         }
         node.finish().await;

@@ -261,11 +261,11 @@ mod tests {
         let put = || node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
         put().await.expect("a write");
         put().await.expect("a write");
-        let stored = || node.0.local.readers.rows_after(Position(0), 100, usize::MAX).expect("rows");
-        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+        let stored = || node.components.local.readers.rows_after(Position(0), 100, usize::MAX).expect("rows");
+        node.components.local.wait_durable(node.components.state.applied_index()).await.expect("durable");
         let before = stored();
-        let state = node.0.state.store.read().generation();
-        let snapshot = node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
+        let state = node.components.state.store.read().generation();
+        let snapshot = node.components.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
         let revision = put().await.expect("a write").revision;
         node.write(WriteRequest::Compact { revision }).await.expect("compacted");
         let deleted = tokio::time::timeout(Duration::from_secs(30), node.compact_wait(revision)).await;

@@ -63,8 +63,8 @@ async fn committed_but_not_applied(node: &Arc<Components>) -> (PausedCommands, J
 async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_command() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let inner = node.0.clone();
-    let before = node.0.state.applied_index();
+    let inner = node.components.clone();
+    let before = node.components.state.applied_index();
     let (guard, written) = committed_but_not_applied(&inner).await;
     assert_eq!(inner.state.applied_index(), before, "it waits");
     let term = node.term();
@@ -84,11 +84,11 @@ async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_comma
 async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let needs = node.0.driver.watch_needs();
-    assert!(node.0.driver.is_current(&needs));
-    node.0.driver.refuse_watches_below(Revision(1));
-    assert!(!node.0.driver.is_current(&needs), "a watch may have begun below it in between");
-    assert!(node.0.driver.is_current(&node.0.driver.watch_needs()));
+    let needs = node.components.driver.watch_needs();
+    assert!(node.components.driver.is_current(&needs));
+    node.components.driver.refuse_watches_below(Revision(1));
+    assert!(!node.components.driver.is_current(&needs), "a watch may have begun below it in between");
+    assert!(node.components.driver.is_current(&node.components.driver.watch_needs()));
     node.finish().await;
 }
 
@@ -96,7 +96,7 @@ async fn a_new_watch_floor_invalidates_earlier_watch_needs() {
 async fn a_halt_reports_a_pending_write_as_unknown_not_rejected() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let inner = node.0.clone();
+    let inner = node.components.clone();
     let (guard, written) = committed_but_not_applied(&inner).await;
     inner.driver.halt("a test".into());
     // For a write, etcd returns "no leader" only if it was never proposed.
@@ -110,11 +110,11 @@ async fn a_read_that_waits_for_a_read_index_fails_when_the_node_halts() {
     let directory = tempfile::tempdir().expect("a directory");
     // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
     let node = alone(directory.path(), |_| ()).await;
-    let guard = node.0.driver.pause_commands().await;
+    let guard = node.components.driver.pause_commands().await;
     let mut read = Box::pin(node.read_index());
     assert!(futures::poll!(&mut read).is_pending());
     // The halt does not come from the engine.
-    node.0.driver.halt("a test".into());
+    node.components.driver.halt("a test".into());
     let read = tokio::time::timeout(Duration::from_secs(5), read).await.expect("it does not wait any more");
     assert_eq!(read, Err(Unavailable::Stopped.into()));
     let later = tokio::time::timeout(Duration::from_secs(5), node.read_index()).await.expect("nor does the next");
@@ -130,7 +130,8 @@ async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
-    let commits_by_upload = || a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate());
+    let commits_by_upload =
+        || a.components.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate());
     let by_quorum = || {
         wait_for("commits by quorum", async || {
             if commits_by_upload() {
@@ -153,12 +154,12 @@ async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
 async fn an_upload_failure_after_its_term_does_not_halt_the_node() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let of_term = |term| Primary::new(term, node.0.state.clone(), UploadBuffer::new(LogIndex(0), true, 1));
+    let of_term = |term| Primary::new(term, node.components.state.clone(), UploadBuffer::new(LogIndex(0), true, 1));
     let primary = of_term(Term(1));
     primary.end(Unavailable::LeaderChanged);
-    node.0.driver.uploads_ended(&primary, UploadEnd::Failed("entries that are gone".into()));
-    assert!(!node.0.host.is_ended());
-    node.0.driver.uploads_ended(&of_term(Term(2)), UploadEnd::Failed("no permission".into()));
-    assert!(node.0.host.is_ended());
+    node.components.driver.uploads_ended(&primary, UploadEnd::Failed("entries that are gone".into()));
+    assert!(!node.components.host.is_ended());
+    node.components.driver.uploads_ended(&of_term(Term(2)), UploadEnd::Failed("no permission".into()));
+    assert!(node.components.host.is_ended());
     node.finish().await;
 }

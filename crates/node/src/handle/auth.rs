@@ -21,51 +21,51 @@ use std::time::Duration;
 impl Node {
     /// The applied system records. [`auth_generation`](Self::auth_generation) changes after they do.
     pub fn system_records(&self) -> Arc<SystemRecords> {
-        self.0.state.store.records().all()
+        self.components.state.store.records().all()
     }
 
     /// The public keys that verify simple tokens.
     pub fn token_keys(&self) -> &TokenKeys {
-        &self.0.token_keys
+        &self.components.token_keys
     }
 
     /// The applied auth state, which may be arbitrarily stale.
     pub fn auth(&self) -> Arc<AuthState> {
-        self.0.state.store.records().auth()
+        self.components.state.store.records().auth()
     }
 
     /// Whether [`auth`](Self::auth) is enabled; cheaper than fetching it.
     pub fn is_auth_enabled(&self) -> bool {
-        self.0.state.store.records().is_auth_enabled()
+        self.components.state.store.records().is_auth_enabled()
     }
 
     /// A number that changes after [`auth`](Self::auth) does.
     pub fn auth_generation(&self) -> u64 {
-        self.0.state.store.records().generation()
+        self.components.state.store.records().generation()
     }
 
     /// An auth state that includes every change acknowledged before this call, if that is known without waiting.
     pub fn auth_if_current(&self) -> Option<Arc<AuthState>> {
-        self.0.state.store.records().is_current().then(|| self.auth())
+        self.components.state.store.records().is_current().then(|| self.auth())
     }
 
     /// Obtains a read index, and returns an auth state that includes every change acknowledged before this call.
     pub async fn confirm_auth(&self) -> Result<Arc<AuthState>, NodeError> {
         let began = boot_millis();
         self.read_index().await?;
-        self.0.state.store.records().confirmed(began);
+        self.components.state.store.records().confirmed(began);
         Ok(self.auth())
     }
 
     /// Whether this node has applied nothing, so that its auth state says nothing about the cluster.
     pub fn is_blank(&self) -> bool {
-        self.0.state.applied_index() == LogIndex(0)
+        self.components.state.applied_index() == LogIndex(0)
     }
 
     /// The auth state that a restore would produce. Reads the newest snapshot and the whole log after it.
     pub async fn auth_in_bucket(&self) -> Result<Arc<AuthState>, RestoreError> {
         let mut sink = RecordSink(SystemRecords::default());
-        restore(&self.0.object_log, &mut sink).await?;
+        restore(&self.components.object_log, &mut sink).await?;
         Ok(sink.0.auth)
     }
 
@@ -76,7 +76,7 @@ impl Node {
         change: AuthChange,
     ) -> Result<Result<Written, AuthError>, NodeError> {
         let outcome = self
-            .0
+            .components
             .proposer
             .propose(Proposal::new(caller, Change::Auth(Box::new(change))), &mut Reservation::default())
             .await?;

@@ -23,7 +23,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
 impl Node {
     /// How the cluster encrypts, according to the newest manifest that this node has read.
     pub fn encryption(&self) -> Option<EncryptionState> {
-        self.0.registry.store.encryption()
+        self.components.registry.store.encryption()
     }
 
     /// Replaces the cluster's data key by another in the bucket, once every node has unwrapped that. Only the Primary can.
@@ -38,12 +38,12 @@ impl Node {
     /// Makes every node read the wrappings of the current data key again, because a refill writes the ones that it knows.
     pub async fn reload_data_key(&self) -> Result<(), ChangeError> {
         let Some(state) = self.encryption() else { return Ok(()) };
-        load_everywhere(&self.0.registry, &self.0.peers, state.key).await
+        load_everywhere(&self.components.registry, &self.components.peers, state.key).await
     }
 
     /// Until the cluster encrypts, the Primary turns encryption on as soon as every member has a wrapping key.
     pub(crate) async fn convert_when_possible(self) {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let mut stored_key = None;
         while self.encryption().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -62,14 +62,14 @@ impl Node {
 
     /// `stored_key` is the data key of an earlier attempt, so that retries leave no further keys in the bucket.
     async fn convert(&self, stored_key: &mut Option<KeyId>) -> Result<(), Box<dyn Error + Send + Sync>> {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let began = Instant::now();
-        self.0.driver.observe_registrations(began, registry.store.registrations().await?);
+        self.components.driver.observe_registrations(began, registry.store.registrations().await?);
         if registry.conversion_obstacle().is_some() {
             return Ok(());
         }
 
-        let bucket = self.0.object_log.bucket();
+        let bucket = self.components.object_log.bucket();
         let key = match *stored_key {
             // A bucket that was emptied since has lost it.
             Some(key) if bucket.get(&layout::data_key(key)).await?.is_some() => key,
@@ -90,18 +90,18 @@ impl Node {
         key: KeyId,
         change: impl Fn(Option<EncryptionState>) -> Option<EncryptionState>,
     ) -> Result<(), ChangeError> {
-        load_everywhere(&self.0.registry, &self.0.peers, key).await?;
+        load_everywhere(&self.components.registry, &self.components.peers, key).await?;
         if !self.change_encryption(change).await? {
             return Ok(());
         }
 
         tracing::info!(event = "data_key_changed", %key, "new objects are encrypted with another data key");
         // Replicas report plaintext until they have read the manifest. One that misses this reads it before its next snapshot.
-        drop(load_everywhere(&self.0.registry, &self.0.peers, key).await);
+        drop(load_everywhere(&self.components.registry, &self.components.peers, key).await);
 
         // The snapshot under the new key needs an entry that the last one lacks, and must cover every earlier chunk.
-        self.0.proposer.no_op().await?;
-        self.0.driver.wait_uploaded(self.0.state.applied_index()).await?;
+        self.components.proposer.no_op().await?;
+        self.components.driver.wait_uploaded(self.components.state.applied_index()).await?;
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl Node {
         &self,
         change: impl Fn(Option<EncryptionState>) -> Option<EncryptionState>,
     ) -> Result<bool, ChangeError> {
-        let store = &self.0.registry.store;
+        let store = &self.components.registry.store;
         let _one_at_a_time = store.encryption_change.lock().await;
         let Some(wanted) = change(store.encryption()) else { return Ok(false) };
         let _proposal = store.propose_encryption(wanted);
@@ -119,7 +119,7 @@ impl Node {
             if !self.is_primary() {
                 return Err(ChangeError::Deposed);
             }
-            self.0.driver.request_manifest_rewrite();
+            self.components.driver.request_manifest_rewrite();
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(true)
@@ -127,8 +127,8 @@ impl Node {
 
     /// While the manifest says that plaintext remains, the Primary looks for it.
     pub(crate) async fn check_plaintext_repeatedly(self) {
-        let interval = self.0.config.snapshot_retention.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
-        drop(self.0.registry.store.keyring.watch_current().wait_for(Option::is_some).await);
+        let interval = self.components.config.snapshot_retention.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
+        drop(self.components.registry.store.keyring.watch_current().wait_for(Option::is_some).await);
         loop {
             tokio::time::sleep(interval).await;
             if self.encryption().is_some_and(|state| state.plaintext_remains)
@@ -142,11 +142,11 @@ impl Node {
 
     /// The error is only logged.
     async fn check_plaintext(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
-        match usage::find_plaintext(&**self.0.object_log.bucket()).await? {
+        match usage::find_plaintext(&**self.components.object_log.bucket()).await? {
             // Only an operator removes it.
             Some(name) if name == layout::BOOTSTRAP => Ok(()),
             // Garbage collection keeps two snapshots, and an idle cluster would write no second one.
-            Some(_) => Ok(self.0.proposer.no_op().await?),
+            Some(_) => Ok(self.components.proposer.no_op().await?),
             None => {
                 let without =
                     |state: Option<EncryptionState>| Some(EncryptionState { plaintext_remains: false, ..state? });
@@ -154,7 +154,7 @@ impl Node {
                 tracing::info!(event = "plaintext_gone", "the bucket holds no more plaintext");
                 // Replicas refuse plaintext once they have read the manifest.
                 if let Some(state) = self.encryption() {
-                    drop(load_everywhere(&self.0.registry, &self.0.peers, state.key).await);
+                    drop(load_everywhere(&self.components.registry, &self.components.peers, state.key).await);
                 }
                 Ok(())
             }

@@ -55,7 +55,7 @@ impl Node {
     pub async fn export_state(&self) -> Result<StateExport, NodeError> {
         let provenance = self.provenance();
         let export = {
-            let store = self.0.state.store.read();
+            let store = self.components.state.store.read();
             let now = boot_millis();
             StateExport {
                 index: store.visible_index(),
@@ -72,13 +72,13 @@ impl Node {
             }
         };
         // What is applied may still be on its way to the local database.
-        self.0.local.wait_durable(export.index).await?;
+        self.components.local.wait_durable(export.index).await?;
         Ok(export)
     }
 
     fn provenance(&self) -> Provenance {
-        let members = self.0.state.store.read().records().members.clone();
-        let store = &self.0.registry.store;
+        let members = self.components.state.store.read().records().members.clone();
+        let store = &self.components.registry.store;
         let data_key = store.keyring.current_object();
         Provenance {
             taken_at: unix_millis(),
@@ -96,7 +96,7 @@ impl StateExport {
         let options = ScanOptions { threads: 1, ..ScanOptions::default() };
         let scanned = self
             .node
-            .0
+            .components
             .local
             .readers
             .scan(options, |row| if self.includes(&row) { visit(row).map_err(ScanError) } else { Ok(()) });
@@ -108,7 +108,13 @@ impl StateExport {
     pub fn for_each_value(&self, mut visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()> {
         let mut after = Position(0);
         loop {
-            let rows = self.node.0.local.readers.batch_after(after, STEP_ROWS, STEP_BYTES).map_err(io::Error::other)?;
+            let rows = self
+                .node
+                .components
+                .local
+                .readers
+                .batch_after(after, STEP_ROWS, STEP_BYTES)
+                .map_err(io::Error::other)?;
             let mut is_past_end = false;
             for row in rows.iter() {
                 is_past_end = row.index > self.index;
@@ -135,7 +141,7 @@ impl StateExport {
     }
 
     fn check_not_replaced(&self) -> io::Result<()> {
-        if self.node.0.state.store.is_replaced(self.state) {
+        if self.node.components.state.store.is_replaced(self.state) {
             return Err(io::Error::other("this node restored its database from the bucket meanwhile: try again"));
         }
         Ok(())
@@ -158,6 +164,6 @@ impl StateExport {
     /// Whether `change` holds the value that its key had at `revision`.
     pub fn is_live_at(&self, change: &KeyChange<'_>, revision: Revision) -> bool {
         let RowMutation::Put { key, .. } = change.what else { return false };
-        self.node.0.state.store.read().is_live_at(key, change.position, revision)
+        self.node.components.state.store.read().is_live_at(key, change.position, revision)
     }
 }

@@ -33,7 +33,7 @@ impl Node {
         request: WriteRequest,
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
-        self.0.proposer.propose(Proposal::new(Caller::Node, Change::Write(request)), reservation).await
+        self.components.proposer.propose(Proposal::new(Caller::Node, Change::Write(request)), reservation).await
     }
 
     /// Like [`Self::write_reserved`], if `caller` has permission when the write is evaluated. The inner error is a
@@ -61,7 +61,7 @@ impl Node {
         reservation: &mut Reservation,
     ) -> impl Future<Output = Result<Result<Written, AuthError>, NodeError>> {
         let proposal = Proposal::by(caller, writer, Change::Write(request));
-        futures::TryFutureExt::map_ok(self.0.proposer.propose(proposal, reservation), Written::permitted)
+        futures::TryFutureExt::map_ok(self.components.proposer.propose(proposal, reservation), Written::permitted)
     }
 
     /// Like [`Self::write_by`], for a plan.
@@ -72,13 +72,13 @@ impl Node {
         plan: Plan,
     ) -> Result<Result<WritePlanResponse, AuthError>, NodeError> {
         let proposal = Proposal::by(caller, writer, Change::Plan(Box::new(plan)));
-        let written = self.0.proposer.propose(proposal, &mut Reservation::default()).await?.permitted();
+        let written = self.components.proposer.propose(proposal, &mut Reservation::default()).await?.permitted();
         Ok(written.map(|done| WritePlanResponse { revision: done.revision.0, conflicts: done.conflicts.into() }))
     }
 
     /// Waits until the applied state includes everything that was committed at the time of the call.
     pub async fn read_index(&self) -> Result<(), NodeError> {
-        self.0.driver.read_index().await
+        self.components.driver.read_index().await
     }
 
     /// Reads a range with all its values. The read is linearizable unless the request is serializable.
@@ -94,20 +94,20 @@ impl Node {
         flow: Flow,
     ) -> Result<RangeRead, NodeError> {
         self.catch_up_to(requested_revision(request)).await;
-        linearized(&self.0.driver, serializable, || self.0.reader.range(request, flow)).await
+        linearized(&self.components.driver, serializable, || self.components.reader.range(request, flow)).await
     }
 
     /// Reads a range from this node's applied state. After [`read_index`](Self::read_index) it is also linearizable,
     /// however long it takes: no leadership confirmation has to stay valid until it ends.
     pub async fn range_applied(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
-        Ok(self.0.reader.range(request, Flow::default()).await?.loaded()?.0)
+        Ok(self.components.reader.range(request, Flow::default()).await?.loaded()?.0)
     }
 
     /// Reads a range in pages of one revision. The first step is linearizable unless the request is serializable.
     pub async fn range_pages(&self, request: RangeRequest, first_keys: usize) -> Result<RangePages, NodeError> {
         self.catch_up_to(requested_revision(&request)).await;
-        let begin = || std::future::ready(RangePages::begin(&self.0.reader, &request, first_keys));
-        linearized(&self.0.driver, request.serializable, begin).await
+        let begin = || std::future::ready(RangePages::begin(&self.components.reader, &request, first_keys));
+        linearized(&self.components.driver, request.serializable, begin).await
     }
 
     /// A transaction that only reads ([`netsy_mvcc::is_read_only`]), and the revision it read at.
@@ -124,7 +124,7 @@ impl Node {
         flow: Flow,
     ) -> Result<((TxnResult, Revision), Reservation), NodeError> {
         self.catch_up_to(requested_by_txn(request)).await;
-        linearized(&self.0.driver, serializable, || self.0.reader.txn(request, flow)).await
+        linearized(&self.components.driver, serializable, || self.components.reader.txn(request, flow)).await
     }
 
     /// Waits briefly for a revision that a serializable read names, unless it is applied.
@@ -133,18 +133,19 @@ impl Node {
             && revision > self.revision()
         {
             // Boxed to keep this rare path out of every read's future.
-            Box::pin(catch_up::wait(&self.0.driver, &self.0.state, revision, self.is_migrating())).await;
+            Box::pin(catch_up::wait(&self.components.driver, &self.components.state, revision, self.is_migrating()))
+                .await;
         }
     }
 
     /// The memory budget of this node's responses.
     pub fn response_budget(&self) -> &Arc<ResponseBudget> {
-        &self.0.reader.budget
+        &self.components.reader.budget
     }
 
     /// Completes an estimate against the current state and returns it, in bytes.
     pub async fn estimate_result(&self, estimate: ResultEstimate) -> usize {
-        self.0.reader.estimate_result(estimate).await
+        self.components.reader.estimate_result(estimate).await
     }
 
     /// Waits until this node has applied `revision`, so that a forwarded response is not ahead of its reads.
@@ -153,6 +154,6 @@ impl Node {
             return Ok(());
         }
         let _span = trace::child_span("catch up");
-        self.0.state.wait_revision(revision).await
+        self.components.state.wait_revision(revision).await
     }
 }

@@ -11,7 +11,7 @@ use netsy_mvcc::auth::{AuthError, Caller};
 impl Node {
     /// Grants a lease. Chooses an id if `id` is 0.
     pub async fn lease_grant(&self, id: LeaseId, ttl_seconds: i64) -> Result<Written, NodeError> {
-        self.0.leases.grant(Caller::Node, id, ttl_seconds).await
+        self.components.leases.grant(Caller::Node, id, ttl_seconds).await
     }
 
     /// Like [`Self::lease_grant`], for an authenticated `caller`. The inner error is a refusal.
@@ -21,29 +21,29 @@ impl Node {
         id: LeaseId,
         ttl_seconds: i64,
     ) -> Result<Result<Written, AuthError>, NodeError> {
-        self.0.leases.grant(caller, id, ttl_seconds).await.map(Written::permitted)
+        self.components.leases.grant(caller, id, ttl_seconds).await.map(Written::permitted)
     }
 
     /// The keys that are attached to a lease in the applied state.
     pub fn lease_keys(&self, id: LeaseId) -> KeyList {
-        self.0.state.store.read().lease_keys(id)
+        self.components.state.store.read().lease_keys(id)
     }
 
     /// The keys that are attached to any lease.
     pub fn leased_keys(&self) -> KeyList {
-        let leases = self.0.state.store.read().leases();
+        let leases = self.components.state.store.read().leases();
         let lists: Vec<KeyList> = leases.into_iter().map(|id| self.lease_keys(id)).collect();
         lists.iter().flat_map(KeyList::iter).collect()
     }
 
     /// All leases, ordered by expiry, earliest first.
     pub async fn leases(&self) -> Result<Vec<LeaseId>, NodeError> {
-        Ok(self.0.state.store.read().leases())
+        Ok(self.components.state.store.read().leases())
     }
 
     /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist.
     pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<i64>, NodeError> {
-        self.0.leases.keep_alive(id, None).await
+        self.components.leases.keep_alive(id, None).await
     }
 
     /// Like [`Self::lease_keep_alive`]. `confirmer` is the replica that forwarded the renewal, and the term that it will
@@ -53,21 +53,21 @@ impl Node {
         id: LeaseId,
         confirmer: Option<(Session, Term)>,
     ) -> Result<Option<i64>, NodeError> {
-        self.0.leases.keep_alive(id, confirmer).await
+        self.components.leases.keep_alive(id, confirmer).await
     }
 
     /// The term of the Primary whose leadership this replica would confirm now (R9).
     pub fn confirmed_term(&self) -> Option<Term> {
-        self.0.driver.confirmed_term()
+        self.components.driver.confirmed_term()
     }
 
     /// The applied revision for a renewal's response. Unlike [`Self::revision`], it does not wait for a large write.
     pub fn revision_now(&self) -> Revision {
-        self.0.state.store.revision()
+        self.components.state.store.revision()
     }
 
     /// A lease's remaining time, and its keys if requested.
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, NodeError> {
-        self.0.leases.time_to_live(id, keys).await
+        self.components.leases.time_to_live(id, keys).await
     }
 }

@@ -44,29 +44,33 @@ pub struct HashKvResult {
 impl Node {
     /// Waits until the rows that the compaction at `revision` released are deleted from the local database.
     pub async fn compact_wait(&self, revision: Revision) -> Result<(), NodeError> {
-        self.0.row_deleter.wait(revision).await
+        self.components.row_deleter.wait(revision).await
     }
 
     /// For the simulator: see [`netsy_mvcc::Store::recount_quotas`].
     pub fn recount_quotas(&self) -> Result<[Vec<u64>; 2], netsy_mvcc::Error> {
-        self.0.state.store.read().recount_quotas(&StoredValues(&self.0.local.readers))
+        self.components.state.store.read().recount_quotas(&StoredValues(&self.components.local.readers))
     }
 
     /// The state of each quota by prefix.
     pub fn quota_usage(&self) -> Vec<QuotaUsage> {
         // Without quotas, a scrape need not wait for the lock.
-        if self.0.has_prefix_quotas { self.0.state.store.read().quota_usage() } else { Vec::new() }
+        if self.components.has_prefix_quotas { self.components.state.store.read().quota_usage() } else { Vec::new() }
     }
 
     /// The patterns whose keys count against no quota by prefix.
     pub fn exempt_prefixes(&self) -> Vec<String> {
-        let quotas = if self.0.has_prefix_quotas { self.0.state.store.read().prefix_quotas() } else { Vec::new() };
+        let quotas = if self.components.has_prefix_quotas {
+            self.components.state.store.read().prefix_quotas()
+        } else {
+            Vec::new()
+        };
         quotas.into_iter().filter(|quota| quota.bytes_max == 0).map(|quota| quota.pattern).collect()
     }
 
     /// Frees the local database's unused space, in steps so that requests can proceed.
     pub async fn defragment(&self) -> Result<(), NodeError> {
-        free_pages::reclaim(&self.0.local, &self.0.log_thread, free_pages::Pace::DEFRAGMENT).await
+        free_pages::reclaim(&self.components.local, &self.components.log_thread, free_pages::Pace::DEFRAGMENT).await
     }
 
     /// Hashes the keys at the newest revision. Nodes with the same state and compaction revision get the same hash.
@@ -78,29 +82,29 @@ impl Node {
     pub async fn hash_kv(&self, revision: Revision) -> Result<HashKvResult, NodeError> {
         loop {
             let (hash, state) = self.hash_kv_once(revision).await?;
-            if !self.0.state.store.is_replaced(state) {
+            if !self.components.state.store.is_replaced(state) {
                 return Ok(hash);
             }
-            self.0.state.wait_installed().await?;
+            self.components.state.wait_installed().await?;
         }
     }
 
     /// Returns a hash and the generation of its state. The hash is valid only if that state was not replaced meanwhile.
     async fn hash_kv_once(&self, revision: Revision) -> Result<(HashKvResult, Generation), NodeError> {
-        let _deletions_guard = self.0.local.deletions.lock().await;
+        let _deletions_guard = self.components.local.deletions.lock().await;
         let (mut hasher, last, state) = {
-            let store = self.0.state.store.read();
+            let store = self.components.state.store.read();
             let hasher = HashKv::new(&store, revision)?;
             (hasher, store.visible_index(), store.generation())
         };
 
         // Applied entries may not be in the local database yet.
-        self.0.local.wait_durable(last).await?;
+        self.components.local.wait_durable(last).await?;
 
         let compact_revision = hasher.compact_revision();
         let hash_revision = hasher.revision();
-        let readers = self.0.local.readers.clone();
-        let store = self.0.state.store.clone();
+        let readers = self.components.local.readers.clone();
+        let store = self.components.state.store.clone();
         let hashed = netsy_runtime::spawn_blocking(move || {
             let mut after = Position(0);
             loop {
@@ -131,7 +135,7 @@ impl Node {
 
     /// Scans all rows for the prefixes with the most bytes. The caller must check that the client may read every key.
     pub async fn usage(&self, request: &UsageRequest) -> Result<UsageResponse, UsageError> {
-        usage::measure(&self.0.state, &self.0.local, request).await
+        usage::measure(&self.components.state, &self.components.local, request).await
     }
 }
 
@@ -159,7 +163,8 @@ mod tests {
             usage.prefixes.iter().map(|p| (p.keys, p.versions, p.live_bytes, p.history_bytes)).collect();
         assert_eq!(sizes, [(1, 2, 500, 1_000), (2, 4, 20, 16)]);
         assert_eq!((&usage.largest_keys[0].key[..], usage.largest_keys[0].live_bytes), (&b"/r/b/1"[..], 500));
-        let described = super::usage::describe_largest(&node.0.state, &node.0.local).await.expect("a scan");
+        let described =
+            super::usage::describe_largest(&node.components.state, &node.components.local).await.expect("a scan");
         assert_eq!(described, "/r/b/ (1500 bytes, 1000 of them history), /r/a/ (36 bytes, 16 of them history)");
         node.finish().await;
     }
@@ -169,9 +174,9 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         // A hash waits like this for an entry that was committed in object storage before the local database had it.
-        let mut stored = Box::pin(node.0.local.wait_durable(node.0.state.applied_index().next()));
+        let mut stored = Box::pin(node.components.local.wait_durable(node.components.state.applied_index().next()));
         assert!(futures::poll!(&mut stored).is_pending());
-        node.0.driver.halt("a disk that fails".into());
+        node.components.driver.halt("a disk that fails".into());
         let stored = tokio::time::timeout(Duration::from_secs(5), stored).await.expect("it does not wait any more");
         assert_eq!(stored, Err(Unavailable::Stopped.into()));
         node.finish().await;

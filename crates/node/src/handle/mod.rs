@@ -50,7 +50,9 @@ const STALL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A handle on a running node; clones share it.
 #[derive(Clone)]
-pub struct Node(pub(crate) Arc<Components>);
+pub struct Node {
+    pub(crate) components: Arc<Components>,
+}
 
 /// The components that [`Node`]'s methods call. None of them can reach this struct.
 pub(crate) struct Components {
@@ -95,15 +97,15 @@ pub(crate) struct Components {
 impl Node {
     /// Waits until the node has ended, and returns the reason.
     pub async fn ended(&self) -> Ended {
-        self.0.host.wait_ended().await;
-        self.0.host.ended().unwrap_or(Ended::Stopped)
+        self.components.host.wait_ended().await;
+        self.components.host.ended().unwrap_or(Ended::Stopped)
     }
 
     /// Waits until this node serves linearizable reads: it is Primary, or follows one and is up to date.
     pub async fn serving(&self) -> Result<(), NodeError> {
         while let Err(error) = self.read_index().await {
             // A stall fails reads, but it ends by itself.
-            if !matches!(error, NodeError::Database(_)) || self.0.host.is_ended() {
+            if !matches!(error, NodeError::Database(_)) || self.components.host.is_ended() {
                 return Err(error);
             }
             tokio::time::sleep(STALL_PAUSE).await;
@@ -111,104 +113,105 @@ impl Node {
         // A read waits for this only briefly.
         tokio::select! {
             biased;
-            () = self.0.driver.role().wait_leader(Option::is_some) => Ok(()),
-            () = self.0.host.wait_ended() => Err(Unavailable::Stopped.into()),
+            () = self.components.driver.role().wait_leader(Option::is_some) => Ok(()),
+            () = self.components.host.wait_ended() => Err(Unavailable::Stopped.into()),
         }
     }
 
     /// Whether this node started without data. Until it [serves](Self::serving), its state is then empty or partly loaded.
     pub fn started_blank(&self) -> bool {
-        self.0.started_blank
+        self.components.started_blank
     }
 
     /// One line on the durability of an acknowledged write, or `None` if the manifest is not known yet.
     pub fn survives(&self) -> Option<String> {
-        self.0.bucket_checker.durability(self.0.bucket_checker.verdict().state)
+        self.components.bucket_checker.durability(self.components.bucket_checker.verdict().state)
     }
 
     /// Like [`survives`](Self::survives), for a caller that logs it. From then on the node logs each change.
     pub fn first_durability(&self) -> String {
-        self.0.bucket_checker.first_durability()
+        self.components.bucket_checker.first_durability()
     }
 
     /// Why this node cannot apply what its cluster commits, if so. Its clients should use another node meanwhile.
     pub fn stall(&self) -> Option<&'static str> {
-        self.0.state.stall.reason()
+        self.components.state.stall.reason()
     }
 
     /// Whether this is a Primary that cannot store writes, and that no other node has replaced. Its reads and watches
     /// are still current, because nothing else commits.
     pub fn refuses_writes(&self) -> bool {
-        self.0.state.stall.blocks_writes.load(std::sync::atomic::Ordering::Relaxed) && self.0.driver.role().is_primary()
+        self.components.state.stall.blocks_writes.load(std::sync::atomic::Ordering::Relaxed)
+            && self.components.driver.role().is_primary()
     }
 
     /// Follows [`Self::stall`].
     pub fn watch_stall(&self) -> watch::Receiver<Option<&'static str>> {
-        self.0.state.stall.subscribe()
+        self.components.state.stall.subscribe()
     }
 
     /// This node's identity.
     pub fn identity(&self) -> &Identity {
-        &self.0.registry.identity
+        &self.components.registry.identity
     }
 
     /// The newest term that is known to have a Primary.
     pub fn term(&self) -> Term {
-        self.0.driver.role().term()
+        self.components.driver.role().term()
     }
 
     /// The applied revision.
     pub fn revision(&self) -> Revision {
-        self.0.state.revision()
+        self.components.state.revision()
     }
 
     /// The lowest readable revision.
     pub fn compact_revision(&self) -> Revision {
-        self.0.state.compact_revision()
+        self.components.state.compact_revision()
     }
 
     /// The hub that serves this node's watches.
     pub fn watch_hub(&self) -> &WatchHub {
-        &self.0.state.hub
+        &self.components.state.hub
     }
 
     /// The lowest revision that this node's watches still need. Automatic compaction stays below it.
     pub fn oldest_watched(&self) -> Option<Revision> {
-        self.0.state.oldest_watched()
+        self.components.state.oldest_watched()
     }
 
     /// Counters and gauges.
     pub fn metrics(&self) -> &Metrics {
-        &self.0.metrics
+        &self.components.metrics
     }
 
     /// The node's configuration.
     pub fn config(&self) -> &NodeConfig {
-        &self.0.config
+        &self.components.config
     }
 
     /// A request that takes longer is logged. Zero disables that.
     pub fn slow_request_threshold(&self) -> Duration {
-        self.0.slow_request_threshold
+        self.components.slow_request_threshold
     }
 
     /// The cluster's feature level, as far as this node knows.
     pub fn feature_level(&self) -> FeatureLevel {
-        self.0.registry.store.feature_level()
+        self.components.registry.store.feature_level()
     }
 
     /// The highest feature level that this node accepts.
     pub fn feature_level_max(&self) -> FeatureLevel {
-        self.0.registry.store.feature_level_max
+        self.components.registry.store.feature_level_max
     }
 
     /// The results of scrubs and digest comparisons, and reports of damage. Does no I/O.
     pub fn integrity_status(&self) -> IntegrityStatus {
-        self.0.integrity.status()
+        self.components.integrity.status()
     }
 
     /// The results of bucket checks, and reports of lost commits. Does no I/O.
     pub fn bucket_status(&self) -> BucketStatus {
-        self.0.bucket_checker.status()
+        self.components.bucket_checker.status()
     }
 }

@@ -82,7 +82,7 @@ mod tests {
         let opened = Opened::with_settings(&settings, buckets(directory.path()).await).await.expect("opens");
         let node = Node::start_on(opened, None).expect("starts");
         node.serving().await.expect("serves");
-        node.0.log_thread.with::<()>(|_| panic!("on purpose")).await.expect_err("the thread is gone");
+        node.components.log_thread.with::<()>(|_| panic!("on purpose")).await.expect_err("the thread is gone");
         assert!(matches!(node.ended().await, Ended::Failed(why) if why.ends_with("the node's log")));
         node.read_index().await.expect_err("a failed node confirms no read");
         node.finish().await;

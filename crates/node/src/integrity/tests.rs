@@ -21,7 +21,7 @@ async fn balance(node: &Node) -> ValueRef {
 async fn stop(node: Node) {
     node.drain().await.and(node.depart().await).expect("a graceful stop");
     node.finish().await;
-    node.0.local.readers.close();
+    node.components.local.readers.close();
 }
 
 fn execute(directory: &Path, sql: &str) {
@@ -40,11 +40,11 @@ async fn the_scrub_finds_a_value_that_nobody_reads() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     put(&node, "account", "1000").await;
-    node.0.local.wait_durable(node.0.state.applied_index()).await.expect("stored");
-    node.0.integrity.scrub_pass().await.expect("intact");
+    node.components.local.wait_durable(node.components.state.applied_index()).await.expect("stored");
+    node.components.integrity.scrub_pass().await.expect("intact");
     assert!(node.integrity_status().scrub_bytes >= "account1000".len() as u64);
     execute(&node.config().data_dir, "UPDATE rows SET value = CAST('9000' AS BLOB)");
-    node.0.integrity.scrub_pass().await.expect_err("damaged");
+    node.components.integrity.scrub_pass().await.expect_err("damaged");
     assert!(node.damage().is_some_and(|damage| damage.contains("checksum mismatch")));
     node.finish().await;
 }
@@ -58,7 +58,7 @@ async fn a_lone_node_confirms_a_migration_against_the_bucket() {
     revert_to_schema_1(&directory.path().join("node"), "1000");
     let node = alone(directory.path(), |_| ()).await;
     eventually("a match", || node.integrity_status().digests_matched > 0).await;
-    assert!(!node.0.log_thread.with(|db| db.is_migration_unconfirmed()).await.expect("log thread"));
+    assert!(!node.components.log_thread.with(|db| db.is_migration_unconfirmed()).await.expect("log thread"));
     assert_eq!(node.damage(), None);
     node.finish().await;
 }
@@ -72,7 +72,7 @@ async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
     revert_to_schema_1(&directory.path().join("node"), "9000");
     let node = alone(directory.path(), |config| config.snapshot_records = 1).await;
     eventually("damage", || node.damage().is_some()).await;
-    assert!(newest_snapshot(node.0.object_log.bucket(), "c").await.expect("bucket").is_none());
+    assert!(newest_snapshot(node.components.object_log.bucket(), "c").await.expect("bucket").is_none());
     node.close_damaged().await.expect("close");
     let node = alone(directory.path(), |_| ()).await;
     assert_eq!(balance(&node).await, ValueRef::Here("1000".into()));
@@ -138,19 +138,19 @@ async fn deleting_superseded_rows_changes_no_digest() {
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node, "key", "value").await;
     let point = || {
-        let index = node.0.state.applied_index();
-        let revision = node.0.state.revision();
+        let index = node.components.state.applied_index();
+        let revision = node.components.state.revision();
         netsy_localdb::DigestPoint { index, revision, compact_revision: node.compact_revision() }
     };
     let ids = || (1..=600).map(LeaseId);
     futures::future::try_join_all(ids().map(|id| node.lease_grant(id, 600))).await.expect("grants");
     let with_leases = point();
-    assert!(node.0.integrity.local_digest(with_leases).await.is_some());
+    assert!(node.components.integrity.local_digest(with_leases).await.is_some());
     futures::future::try_join_all(ids().map(|id| node.write(WriteRequest::LeaseRevoke { id }))).await.expect("revokes");
-    let deleted = || node.0.metrics.rows_compacted.load(std::sync::atomic::Ordering::Relaxed);
+    let deleted = || node.components.metrics.rows_compacted.load(std::sync::atomic::Ordering::Relaxed);
     eventually("the leases' rows to be deleted", || deleted() >= 1024).await;
-    assert_eq!(node.0.integrity.local_digest(with_leases).await, None, "it would lack the leases");
-    let from_bucket = node.0.integrity.bucket_digest(point()).await.expect("a bucket").expect("intact");
-    assert_eq!(node.0.integrity.local_digest(point()).await, Some(from_bucket.digest));
+    assert_eq!(node.components.integrity.local_digest(with_leases).await, None, "it would lack the leases");
+    let from_bucket = node.components.integrity.bucket_digest(point()).await.expect("a bucket").expect("intact");
+    assert_eq!(node.components.integrity.local_digest(point()).await, Some(from_bucket.digest));
     node.finish().await;
 }

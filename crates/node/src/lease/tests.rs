@@ -15,7 +15,7 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     let log_end = || {
-        let store = node.0.state.store.read();
+        let store = node.components.state.store.read();
         (store.last_term(), store.last_index())
     };
     let lease = LeaseId(7);
@@ -25,13 +25,13 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
     assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
     assert_eq!(log_end(), granted);
     let term = node.term();
-    node.0.driver.depose(term);
+    node.components.driver.depose(term);
     node.serving().await.expect("serves again");
     assert_eq!(log_end(), granted, "the next term has none yet");
     assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
     let renewed = log_end();
     assert_eq!(renewed, (node.term(), granted.1.next()));
-    assert!(renewed.0 > term && node.0.state.applied_index() == renewed.1, "the response follows the commit");
+    assert!(renewed.0 > term && node.components.state.applied_index() == renewed.1, "the response follows the commit");
     assert_eq!(node.lease_keep_alive(lease).await, Ok(Some(60)));
     assert_eq!(log_end(), renewed);
     node.finish().await;
@@ -43,9 +43,9 @@ async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
     let node = alone(directory.path(), |_| ()).await;
     let lease = LeaseId(7);
     let late = Duration::from_millis(2 * LATE_RESPONSE_MS);
-    let left_at = |then| node.0.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
+    let left_at = |then| node.components.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
     // While commands are paused, committed entries are not applied and leadership is not confirmed.
-    let guard = node.0.driver.pause_commands().await;
+    let guard = node.components.driver.pause_commands().await;
     let mut granted = Box::pin(node.lease_grant(lease, 60));
     assert!(futures::poll!(&mut granted).is_pending());
     tokio::time::sleep(late).await;
@@ -53,7 +53,7 @@ async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
     drop(guard);
     granted.await.expect("granted");
     assert!(left_at(before) >= Some(60), "{:?}", left_at(before));
-    let guard = node.0.driver.pause_commands().await;
+    let guard = node.components.driver.pause_commands().await;
     let mut renewed = Box::pin(node.lease_keep_alive(lease));
     assert!(futures::poll!(&mut renewed).is_pending());
     tokio::time::sleep(late).await;
@@ -69,9 +69,9 @@ async fn a_renewal_that_waits_for_leadership_confirmation_goes_to_the_next_prima
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     node.lease_grant(LeaseId(7), 60).await.expect("granted");
-    let primary = node.0.driver.role().primary().expect("it leads");
+    let primary = node.components.driver.role().primary().expect("it leads");
     // Leadership is confirmed by reading the manifest, which does not start while commands are paused.
-    let guard = node.0.driver.pause_commands().await;
+    let guard = node.components.driver.pause_commands().await;
     let mut renewed = Box::pin(node.lease_keep_alive(LeaseId(7)));
     assert!(futures::poll!(&mut renewed).is_pending());
     primary.end(Unavailable::LeaderChanged);
@@ -87,10 +87,10 @@ async fn a_committed_lease_is_found_even_if_not_applied_yet() {
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     // The grant is committed, so replicas may have applied it, but this node has not yet.
     let granting = node.clone();
-    let before = node.0.state.applied_index();
-    let guard = node.0.driver.pause_commands().await;
+    let before = node.components.state.applied_index();
+    let guard = node.components.driver.pause_commands().await;
     let granted = tokio::spawn(async move { granting.lease_grant(LeaseId(7), 60).await });
-    eventually("the commit", || node.0.driver.committed() != before).await;
+    eventually("the commit", || node.components.driver.committed() != before).await;
     let mut found = Box::pin(node.lease_time_to_live(LeaseId(7), false));
     assert!(futures::poll!(&mut found).is_pending());
     drop(guard);
@@ -102,9 +102,9 @@ async fn a_committed_lease_is_found_even_if_not_applied_yet() {
 async fn only_expired_leases_are_counted_as_expired() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let expired = || node.0.metrics.leases_expired.load(Ordering::Relaxed);
+    let expired = || node.components.metrics.leases_expired.load(Ordering::Relaxed);
     // The client has already revoked the lease.
-    let expire = |now_ms| node.0.proposer.submit(WriteRequest::LeaseExpire { id: LeaseId(7), now_ms });
+    let expire = |now_ms| node.components.proposer.submit(WriteRequest::LeaseExpire { id: LeaseId(7), now_ms });
     expire(u64::MAX).await.expect("nothing to do");
     assert_eq!(expired(), 0);
     // A late renewal expires the lease with this request, and nothing expires it again later.
@@ -118,14 +118,14 @@ async fn only_expired_leases_are_counted_as_expired() {
 async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let primary = node.0.driver.role().primary().expect("it leads");
-    let guard = node.0.driver.pause_commands().await;
+    let primary = node.components.driver.role().primary().expect("it leads");
+    let guard = node.components.driver.pause_commands().await;
     // Requests behind an uncommitted write wait for it.
     let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
     let mut written = Box::pin(node.write(WriteRequest::Put(put)));
     assert!(futures::poll!(&mut written).is_pending());
     let ids = vec![LeaseId(1), LeaseId(2)];
-    let mut ended = Box::pin(node.0.leases.expire_all(&primary, ids, boot_millis()));
+    let mut ended = Box::pin(node.components.leases.expire_all(&primary, ids, boot_millis()));
     assert!(futures::poll!(&mut ended).is_pending());
     eventually("three waiting writes", || primary.publisher.waiting() >= 3).await;
     primary.end(Unavailable::LeaderChanged);
@@ -139,13 +139,13 @@ async fn expiries_interrupted_by_the_end_of_a_term_are_not_failures() {
 async fn one_check_revokes_every_expired_lease() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let primary = node.0.driver.role().primary().expect("it leads");
+    let primary = node.components.driver.role().primary().expect("it leads");
     let grants = (1..=1_700).map(|id| node.lease_grant(LeaseId(id), 60));
     futures::future::try_join_all(grants).await.expect("granted");
     // A lease that no check has seen yet would get its TTL again.
-    node.0.leases.revoke_expired(&primary, boot_millis()).await;
-    node.0.leases.revoke_expired(&primary, boot_millis() + 61_000).await;
-    assert_eq!(node.0.metrics.leases_expired.load(Ordering::Relaxed), 1_700);
+    node.components.leases.revoke_expired(&primary, boot_millis()).await;
+    node.components.leases.revoke_expired(&primary, boot_millis() + 61_000).await;
+    assert_eq!(node.components.metrics.leases_expired.load(Ordering::Relaxed), 1_700);
     node.finish().await;
 }
 
@@ -160,16 +160,16 @@ async fn a_renewal_waits_for_the_revocation_of_its_lease_and_for_no_other_write(
     }
     // The revocation is at the head, and nothing will commit it.
     let disk = HungDisk::of(&node).await;
-    let before = node.0.state.applied_index();
-    let readers = crate::apply::history::StoredValues(&node.0.local.readers);
+    let before = node.components.state.applied_index();
+    let readers = crate::apply::history::StoredValues(&node.components.local.readers);
     let revoke = WriteRequest::LeaseRevoke { id: revoked };
     let time = netsy_api::ids::UnixMillis(0);
-    node.0.state.store.write().evaluate(node.term(), time, &revoke, &readers).expect("evaluated");
-    let primary = node.0.driver.role().primary().expect("it leads");
+    node.components.state.store.write().evaluate(node.term(), time, &revoke, &readers).expect("evaluated");
+    let primary = node.components.driver.role().primary().expect("it leads");
     {
-        let _locked = node.0.state.store.write();
-        assert_eq!(node.0.leases.renew_timer(&primary, kept).map(|(ttl, _)| ttl), Some(600));
-        assert_eq!(node.0.leases.renew_timer(&primary, revoked), None);
+        let _locked = node.components.state.store.write();
+        assert_eq!(node.components.leases.renew_timer(&primary, kept).map(|(ttl, _)| ttl), Some(600));
+        assert_eq!(node.components.leases.renew_timer(&primary, revoked), None);
     }
 
     // The other lease's renewal begins later, and overtakes the waiting renewal.
@@ -179,7 +179,7 @@ async fn a_renewal_waits_for_the_revocation_of_its_lease_and_for_no_other_write(
     assert_eq!(futures::poll!(&mut waiting), Poll::Pending);
     drop(waiting);
 
-    node.0.state.store.write().rollback(before).expect("rolled back");
+    node.components.state.store.write().rollback(before).expect("rolled back");
     disk.resume().await;
     assert_eq!(node.lease_keep_alive(revoked).await, Ok(Some(600)));
     node.finish().await;

@@ -64,7 +64,7 @@ impl Node {
     /// Adds a member that will start with these peer URLs. Returns its member id. `strict` is etcd's
     /// `--strict-reconfig-check`.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool, strict: bool) -> Result<u64, MemberError> {
-        let node = &self.0;
+        let node = &self.components;
         let draft = self.draft().await?;
         check_urls(&draft.members, peer_urls, None)?;
 
@@ -103,7 +103,7 @@ impl Node {
 
     /// Lets a learner that has caught up become a voter.
     pub async fn promote_member(&self, node_id: &NodeId) -> Result<(), MemberError> {
-        let node = &self.0;
+        let node = &self.components;
         let draft = self.draft().await?;
         let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
         if !member.learner {
@@ -147,7 +147,7 @@ impl Node {
 
     /// Whether the node with this id runs in etcd mode, according to the registrations last read.
     pub fn is_etcd_member(&self, node_id: &NodeId) -> bool {
-        self.0.registry.members().is_etcd_member(node_id)
+        self.components.registry.members().is_etcd_member(node_id)
     }
 
     /// Counts the members that are not learners, and the healthy ones among them.
@@ -156,19 +156,19 @@ impl Node {
         let voting: Vec<&Member> = members.current().filter(is_voting).collect();
 
         let is_healthy = |node_id: &NodeId| {
-            *node_id == self.0.config.node_id
-                || self.0.peers.connected_for(node_id).is_some_and(|time| time >= HEALTHY_AFTER)
+            *node_id == self.components.config.node_id
+                || self.components.peers.connected_for(node_id).is_some_and(|time| time >= HEALTHY_AFTER)
         };
         let healthy = voting.iter().filter(|member| is_healthy(&member.id)).count();
         (voting.len(), healthy)
     }
 
     pub(super) fn is_connected(&self, node_id: &NodeId) -> bool {
-        self.0.peers.get().and_then(|peers| peers.peer(node_id)?.remote()).is_some()
+        self.components.peers.get().and_then(|peers| peers.peer(node_id)?.remote()).is_some()
     }
 
     pub(super) fn log_change(&self, change: &'static str, node_id: &NodeId) {
-        let member = format!("{:x}", self.0.registry.member_id(node_id));
+        let member = format!("{:x}", self.components.registry.member_id(node_id));
         tracing::info!(event = "membership_changed", change, node = %node_id, member, "the membership has changed");
     }
 }

@@ -15,7 +15,7 @@ impl Node {
     /// Precedes the change that gives the cluster a second voting member, so that a retry cannot skip it. The caller has
     /// the turn to change the members.
     pub(super) async fn require_second_copy(&self) -> Result<(), MemberError> {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let has_second_copy = registry.manifest().is_some_and(|manifest| manifest.copies_min > 1);
 
         // An automatic setting is requested again, because an earlier request to lower it may still be pending.
@@ -30,7 +30,7 @@ impl Node {
 
     /// On the Primary, brings an automatic `copies_min` up to date. The caller has the turn to change the members.
     pub(super) async fn adjust_copies_min(&self) {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let Some(manifest) = registry.manifest() else { return };
 
         // A restore also makes the setting automatic, and a lone node outside etcd mode still needs two copies.
@@ -58,23 +58,23 @@ impl Node {
 
     /// Ends the automatic setting, because an operator is about to choose `copies_min`.
     pub(super) async fn pin_copies_min(&self) -> Result<(), OperatorError> {
-        if !self.0.registry.store.is_copies_min_automatic() {
+        if !self.components.registry.store.is_copies_min_automatic() {
             return Ok(());
         }
 
-        let _turn = self.0.membership_change.lock().await;
+        let _turn = self.components.membership_change.lock().await;
         self.store_copies_min_origin(false).await
     }
 
     /// Records in the manifest whether `copies_min` follows the members. The caller has the turn to change the members.
     async fn store_copies_min_origin(&self, is_automatic: bool) -> Result<(), OperatorError> {
-        let store = &self.0.registry.store;
+        let store = &self.components.registry.store;
         let _proposal = store.propose_copies_min_automatic(is_automatic);
         while store.is_copies_min_automatic() != is_automatic {
             if !self.is_primary() {
                 return Err(OperatorError::NotPrimary);
             }
-            self.0.driver.request_manifest_rewrite();
+            self.components.driver.request_manifest_rewrite();
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

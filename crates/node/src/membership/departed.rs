@@ -21,8 +21,8 @@ impl Node {
     /// Runs a round whenever this node is the Primary, and a listing has shown too many departed nodes.
     pub(crate) async fn forget_departed_nodes(self) {
         loop {
-            self.0.registry.has_many_departed.notified().await;
-            self.0.driver.role().wait_primary().await;
+            self.components.registry.has_many_departed.notified().await;
+            self.components.driver.role().wait_primary().await;
             if let Err(error) = self.delete_surplus_registrations().await {
                 tracing::debug!(%error, "could not delete the registrations of departed nodes; retrying after the next listing");
             }
@@ -31,7 +31,7 @@ impl Node {
     }
 
     async fn delete_surplus_registrations(&self) -> Result<(), ManifestStoreError> {
-        let node = &self.0;
+        let node = &self.components;
         let is_in_use = |id: &NodeId| {
             let has_record = node.registry.member_list().get(id).is_some();
             *id == node.config.node_id || has_record || node.peers.is_in_use(id, &node.registry)
@@ -98,16 +98,16 @@ mod tests {
     async fn the_bucket_and_the_primary_keep_only_the_latest_departed_nodes() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
-        let store = &node.0.registry.store;
+        let store = &node.components.registry.store;
         for number in 0..DEPARTED_NODES_KEPT + 10 {
             let departed =
                 Registration { cluster_id: node.config().cluster_id.clone(), ..stopped(number, number as i64) };
             store.swap_registration(None, &departed).await.expect("registered");
         }
 
-        node.0.driver.refresh_registrations().await;
+        node.components.driver.refresh_registrations().await;
         let kept = DEPARTED_NODES_KEPT + 1;
-        eventually("the oldest are forgotten", || node.0.registry.members().known().len() == kept).await;
+        eventually("the oldest are forgotten", || node.components.registry.members().known().len() == kept).await;
         assert_eq!(store.registrations().await.expect("listed").len(), kept);
         assert_eq!(node.cluster_view().await.nodes.len(), 1);
         node.finish().await;

@@ -42,7 +42,7 @@ fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarn
 impl Node {
     /// The cluster's random identity. `None` only if this node has not reached the bucket since its upgrade.
     pub fn cluster_uid(&self) -> Option<ClusterIdentity> {
-        self.0.registry.store.cluster_uid()
+        self.components.registry.store.cluster_uid()
     }
 
     /// The members: voters, running nodes, and nodes in etcd mode until they are removed.
@@ -59,8 +59,8 @@ impl Node {
     ///
     /// Where the bucket is the authority, this reads it.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
-        let node = &self.0;
-        let voters_elect = self.0.registry.store.authority() != Authority::Bucket;
+        let node = &self.components;
+        let voters_elect = self.components.registry.store.authority() != Authority::Bucket;
         let is_in_log = voters_elect || self.has_membership();
         if is_in_log {
             return Ok(self.members_now().await);
@@ -72,7 +72,7 @@ impl Node {
     }
 
     async fn members_as_of(&self, age_max: Duration) -> Vec<MemberInfo> {
-        let node = &self.0;
+        let node = &self.components;
         let has_only_etcd_members = || node.registry.members().known().all(Member::is_etcd_member);
         if node.driver.adopt_member_list().has_members() && has_only_etcd_members() {
             return self.members_of(&node.registry.members());
@@ -90,11 +90,11 @@ impl Node {
 
     /// Whether the newest manifest gives a vote to any database of `node_id`.
     pub(super) fn has_vote(&self, node_id: &NodeId) -> bool {
-        is_among_voters(self.0.registry.manifest().as_deref(), node_id)
+        is_among_voters(self.components.registry.manifest().as_deref(), node_id)
     }
 
     pub(crate) fn members_of(&self, found: &Members) -> Vec<MemberInfo> {
-        let node = &self.0;
+        let node = &self.components;
         let manifest = node.registry.manifest();
         let describe = |member: &Member| MemberInfo {
             id: node.registry.member_id(&member.id),
@@ -137,16 +137,17 @@ impl Node {
 
     /// Whether this node has no vote. A vote that belongs to its former database does not count (R11).
     pub fn is_learner(&self) -> bool {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let me = Voter { node_id: registry.me.node_id.clone(), incarnation: registry.me.incarnation };
         // Without the bucket, the manifest may be from before this node gave up its vote. The delegation comes from peers.
-        self.0.driver.delegation_omits(&me) || is_learner(registry.manifest().as_deref(), &me.node_id, me.incarnation)
+        self.components.driver.delegation_omits(&me)
+            || is_learner(registry.manifest().as_deref(), &me.node_id, me.incarnation)
     }
 
     /// The Primary's member id for clients; 0 if none is known or this node is stopping.
     pub fn leader_member_id(&self) -> u64 {
-        let Some(primary) = self.0.driver.role().leader() else { return 0 };
-        if self.0.host.is_stopping() { 0 } else { self.0.registry.member_id(&primary) }
+        let Some(primary) = self.components.driver.role().leader() else { return 0 };
+        if self.components.host.is_stopping() { 0 } else { self.components.registry.member_id(&primary) }
     }
 }
 
@@ -190,10 +191,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         // The manifest as the last node to stop leaves it, with a version above any pending change.
-        let mut manifest = Manifest::clone(&node.0.registry.manifest().expect("it serves"));
+        let mut manifest = Manifest::clone(&node.components.registry.manifest().expect("it serves"));
         manifest.voters.clear();
         manifest.config_version += 1_000;
-        node.0.registry.observe_manifest(&manifest);
+        node.components.registry.observe_manifest(&manifest);
         assert!(!node.is_learner());
         let members = node.members().await;
         assert_eq!(members.iter().map(|member| member.learner).collect::<Vec<_>>(), [false]);
@@ -206,8 +207,8 @@ mod tests {
         let node = alone(directory.path(), |_| ()).await;
         let began = Instant::now();
         assert_eq!(node.members_linearizable().await.expect("listed").len(), 1);
-        node.0.driver.observe_registrations(began, vec![]);
-        assert_eq!(node.0.registry.members().known().len(), 1);
+        node.components.driver.observe_registrations(began, vec![]);
+        assert_eq!(node.components.registry.members().known().len(), 1);
     }
 
     #[tokio::test]
@@ -215,17 +216,17 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let me = node.identity();
-        node.0.driver.recent_members(Duration::ZERO).await;
-        let mut other = node.0.registry.known_registrations().first().cloned().expect("its own");
+        node.components.driver.recent_members(Duration::ZERO).await;
+        let mut other = node.components.registry.known_registrations().first().cloned().expect("its own");
         other.node_id = NodeId::new("other").expect("a name");
         // A voter is listed, however stale the cache is.
-        node.0.driver.observe_registrations(Instant::now(), vec![other.clone()]);
+        node.components.driver.observe_registrations(Instant::now(), vec![other.clone()]);
         let names = |members: Vec<MemberInfo>| members.into_iter().map(|member| member.name).collect::<Vec<_>>();
         assert_eq!(names(node.members().await), [me.node_id.as_str()]);
         // A non-voter is looked up when it is requested by id.
-        node.0.registry.store.swap_registration(None, &other).await.expect("registered");
+        node.components.registry.store.swap_registration(None, &other).await.expect("registered");
         assert_eq!(names(node.members().await), [me.node_id.as_str()], "read a moment ago");
-        let found = node.member(node.0.registry.member_id(&other.node_id)).await.expect("registered since");
+        let found = node.member(node.components.registry.member_id(&other.node_id)).await.expect("registered since");
         assert_eq!(found.name, "other");
         assert!(node.member(0).await.is_none());
         node.finish().await;

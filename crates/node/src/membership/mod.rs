@@ -33,17 +33,17 @@ pub use operator_error::OperatorError;
 impl Node {
     /// Resolves once MemberRemove has removed this member. It should then stop gracefully.
     pub async fn removed(&self) {
-        self.0.registry.removed().await;
+        self.components.registry.removed().await;
     }
 
     /// Whether this node runs in etcd mode.
     pub fn has_membership(&self) -> bool {
-        self.0.registry.is_etcd_mode()
+        self.components.registry.is_etcd_mode()
     }
 
     /// Whether MemberList reports this node as a learner.
     pub fn is_listed_as_learner(&self) -> bool {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let role = registry.members().get(&registry.me.node_id).map(|member| member.decided.role);
         match role {
             Some(MemberRole::Learner) => true,
@@ -54,7 +54,7 @@ impl Node {
 
     /// etcd's `--name` of a node. A member that was added has a generated node id, so this is what its operator knows.
     pub fn member_name(&self, node_id: &NodeId) -> Option<String> {
-        let members = self.0.registry.members();
+        let members = self.components.registry.members();
         let member = members.get(node_id)?;
         let has_name = member.is_etcd_member() && !member.announced.name.is_empty();
         has_name.then(|| member.announced.name.clone())
@@ -62,13 +62,13 @@ impl Node {
 
     /// How commands and metrics name a node: by its member name, or else by its node ID.
     pub fn name_for_operator(&self, node_id: &NodeId) -> String {
-        self.0.registry.members().name(node_id).to_owned()
+        self.components.registry.members().name(node_id).to_owned()
     }
 
     /// The member with this name that a recovery has declared lost, unless the name is a node's ID. No listing has such a
     /// member, so a command cannot look it up.
     pub fn lost_member_named(&self, name: &str) -> Option<NodeId> {
-        let members = self.0.registry.members();
+        let members = self.components.registry.members();
         if members.known().any(|member| member.id.as_str() == name) {
             return None;
         }
@@ -78,8 +78,12 @@ impl Node {
 
     /// The node with this member id, among the registrations last read.
     pub fn node_of_member(&self, id: u64) -> Option<NodeId> {
-        let members = self.0.registry.members();
-        members.known().map(|member| &member.id).find(|node_id| self.0.registry.member_id(node_id) == id).cloned()
+        let members = self.components.registry.members();
+        members
+            .known()
+            .map(|member| &member.id)
+            .find(|node_id| self.components.registry.member_id(node_id) == id)
+            .cloned()
     }
 }
 

@@ -106,8 +106,8 @@ pub struct ClusterView {
 impl Node {
     /// The cluster as this node sees it.
     pub async fn cluster_view(&self) -> ClusterView {
-        let members = self.0.driver.recent_members(REGISTRATIONS_AGE_MAX).await;
-        let status = self.0.driver.status();
+        let members = self.components.driver.recent_members(REGISTRATIONS_AGE_MAX).await;
+        let status = self.components.driver.status();
         self.view_of(&members, &status).await
     }
 
@@ -116,7 +116,7 @@ impl Node {
     /// The view has the nodes that MemberList reports. It adds those whose votes still count, and those that have connected
     /// since `members` was read.
     pub(crate) async fn view_of(&self, members: &Members, status: &Status) -> ClusterView {
-        let node = &self.0;
+        let node = &self.components;
         let manifest = status.manifest.clone();
         let voters = manifest.as_ref().map(|m| m.voters.clone()).unwrap_or_default();
         let kept = manifest.as_ref().and_then(|m| m.kept.clone());
@@ -183,18 +183,19 @@ impl Node {
     /// error explains why this node remains Primary.
     pub async fn move_primary(&self, to: Option<NodeId>) -> Result<NodeId, RequestError> {
         let primary = self.transfer_leadership(to).await?;
-        self.0.latency.hold_for_operator(&primary).await;
+        self.components.latency.hold_for_operator(&primary).await;
         Ok(primary)
     }
 
     async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, RequestError> {
-        let me = &self.0.config.node_id;
+        let me = &self.components.config.node_id;
         if self.is_primary() && to.as_ref() == Some(me) {
             return Ok(me.clone());
         }
         let began = Instant::now();
         loop {
-            let moved = self.0.driver.operate(OperatorRequest::MovePrimary(to.clone()), || self.other_primary());
+            let moved =
+                self.components.driver.operate(OperatorRequest::MovePrimary(to.clone()), || self.other_primary());
             let why = match moved.await {
                 Ok(primary) => return Ok(primary),
                 Err(why) => why,
@@ -214,7 +215,7 @@ impl Node {
 
     /// Changes the quorum settings in the manifest (R10), and waits for the change. `None` leaves a setting as it is.
     pub async fn set_cluster(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), OperatorError> {
-        let voters_max = self.0.config.voters_max;
+        let voters_max = self.components.config.voters_max;
         if let Some(quorum) = quorum.filter(|q| !(-1..=100).contains(q)) {
             return Err(OperatorError::QuorumOutOfRange(quorum));
         }
@@ -243,12 +244,12 @@ impl Node {
         }
 
         // The member that objects may have stopped since.
-        self.0.driver.refresh_registrations().await;
+        self.components.driver.refresh_registrations().await;
         self.check_cached_durability(quorum, copies_min)
     }
 
     fn check_cached_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), OperatorError> {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let Some(manifest) = registry.manifest() else { return Ok(()) };
 
         // A change that the members require may still be pending.
@@ -278,13 +279,13 @@ impl Node {
         quorum: Option<i32>,
         copies_min: Option<usize>,
     ) -> Result<(), OperatorError> {
-        self.0
+        self.components
             .driver
             .operate(OperatorRequest::SetCluster { quorum, copies_min }, || {
                 let fits = |m: Arc<Manifest>| {
                     quorum.is_none_or(|q| m.quorum == q) && copies_min.is_none_or(|copies| m.copies_min == copies)
                 };
-                self.0.registry.manifest().is_some_and(fits).then_some(())
+                self.components.registry.manifest().is_some_and(fits).then_some(())
             })
             .await
             .map_err(OperatorError::Request)
@@ -292,44 +293,48 @@ impl Node {
 
     /// Who elects the Primary, according to the manifest.
     pub fn elections(&self) -> Elections {
-        self.0.registry.elections()
+        self.components.registry.elections()
     }
 
     /// Whether the voters could elect a Primary without object storage now.
     pub fn elects_without_bucket(&self) -> bool {
-        self.0.driver.is_delegated()
+        self.components.driver.is_delegated()
     }
 
     /// Who may elect a Primary now, as far as this node knows.
     pub fn electorate(&self) -> netsy_protocol::delegation::Electorate {
-        self.0.driver.electorate()
+        self.components.driver.electorate()
     }
 
     /// Changes who elects the Primary (R10), and waits for the change.
     pub async fn set_elections(&self, wanted: Elections) -> Result<(), ChangeError> {
         let is_set = || (self.elections() == wanted).then_some(());
-        Ok(self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await?)
+        Ok(self.components.driver.operate(OperatorRequest::SetElections(wanted), is_set).await?)
     }
 
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.
     pub async fn remove_node(&self, gone: NodeId) -> Result<(), OperatorError> {
-        let is_known = self.0.driver.refresh_registrations().await.get(&gone).is_some();
+        let is_known = self.components.driver.refresh_registrations().await.get(&gone).is_some();
         if !is_known && !self.has_vote(&gone) {
             return Err(OperatorError::UnknownNode(gone));
         }
-        if self.0.peers.connected().iter().any(|remote| remote.node_id == gone) {
+        if self.components.peers.connected().iter().any(|remote| remote.node_id == gone) {
             return Err(OperatorError::NodeRuns(gone));
         }
         let name = gone.clone();
-        self.0
+        self.components
             .driver
             .operate(OperatorRequest::RemoveNode(gone), || {
-                self.0.registry.manifest().is_some_and(|m| m.voters.iter().all(|v| v.node_id != name)).then_some(())
+                self.components
+                    .registry
+                    .manifest()
+                    .is_some_and(|m| m.voters.iter().all(|v| v.node_id != name))
+                    .then_some(())
             })
             .await?;
         // The registration is marked as stopped separately. The caller's timeout bounds this wait.
         let lacks_mark = |member: &Member| !member.announced.is_stopped;
-        while self.0.driver.refresh_registrations().await.get(&name).is_some_and(lacks_mark) {
+        while self.components.driver.refresh_registrations().await.get(&name).is_some_and(lacks_mark) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

@@ -41,7 +41,7 @@ pub(super) struct Draft<'a> {
 impl Node {
     /// Begins a change. Until the list has members, they are read from the bucket.
     pub(super) async fn draft(&self) -> Result<Draft<'_>, StartError> {
-        let node = &self.0;
+        let node = &self.components;
         let turn = node.membership_change.lock().await;
         if !node.driver.adopt_member_list().has_members() {
             let began = tokio::time::Instant::now();
@@ -64,8 +64,8 @@ impl Node {
     }
 
     fn unrecorded_starts(&self, list: &MemberList, known: &[Registration]) -> Changes {
-        let registry = &self.0.registry;
-        let connected = self.0.peers.connected();
+        let registry = &self.components.registry;
+        let connected = self.components.peers.connected();
         let manifest = registry.store.newest();
         let is_running = |r: &Registration| {
             registry.is_own(r) || connected.iter().any(|to| r.names_process(to.incarnation, to.session))
@@ -81,7 +81,7 @@ impl Node {
     /// Records the starts of members while this node is the Primary, and lets `copies_min` follow the list. A log without
     /// entries stays so, because it marks a cluster that has nothing to lose (R13).
     pub(crate) async fn record_starts(self) {
-        let node = &self.0;
+        let node = &self.components;
         while node.state.wait_applied(LogIndex(1)).await.is_ok() {
             node.registry.changed.notified().await;
             node.driver.role().wait_primary().await;
@@ -105,9 +105,9 @@ impl Node {
 
     /// Makes this node and all connected ones read the registrations again. The others do at their next periodic read.
     pub(super) async fn announce_membership(&self) {
-        self.0.driver.refresh_registrations().await;
-        let peers = &self.0.peers;
-        let connected = self.0.peers.connected();
+        self.components.driver.refresh_registrations().await;
+        let peers = &self.components.peers;
+        let connected = self.components.peers.connected();
         let requests =
             connected.iter().map(|to| peers.call(&to.node_id, PeerCall::RefreshMembership, Bytes::new(), COPY_TIMEOUT));
         futures::future::join_all(requests).await;
@@ -116,8 +116,8 @@ impl Node {
     async fn propose_records(&self, list: &MemberList, changes: &Changes) -> Result<(), StartError> {
         let records = MemberList::encode(changes).map_err(|error| StartError::Local(error.to_string()))?;
         let proposal = Proposal::new(Caller::Node, Change::Members(list.records.clone(), records));
-        let written = self.0.proposer.propose(proposal, &mut Reservation::default()).await;
-        self.0.driver.adopt_member_list();
+        let written = self.components.proposer.propose(proposal, &mut Reservation::default()).await;
+        self.components.driver.adopt_member_list();
         written.map(drop).map_err(|error| StartError::Local(error.to_string()))
     }
 }
@@ -132,7 +132,7 @@ impl Draft<'_> {
 
     /// Commits the `changed` records, and copies them to the bucket.
     pub(super) async fn commit(mut self, changed: Vec<Registration>) -> Result<(), StartError> {
-        let node = &self.node.0;
+        let node = &self.node.components;
         let forgotten = self.oldest_tombstones(&changed);
         let store = &node.registry.store;
         let copy = async {
@@ -161,7 +161,7 @@ impl Draft<'_> {
 
     /// The removed members beyond those that are kept.
     fn oldest_tombstones(&self, changed: &[Registration]) -> Vec<NodeId> {
-        let Some(manifest) = self.node.0.registry.manifest() else { return vec![] };
+        let Some(manifest) = self.node.components.registry.manifest() else { return vec![] };
         let is_needed = |node: &NodeId| {
             manifest.election_participants().any(|voter| voter.node_id == *node) || self.node.is_connected(node)
         };

@@ -47,7 +47,7 @@ fn lost_databases<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a V
 impl Node {
     /// Reports what a recovery without the voting databases of the `lost` nodes would keep. Changes nothing.
     pub async fn plan_recovery(&self, lost: &[NodeId]) -> Result<RecoveryPlan, OperatorError> {
-        let node = &self.0;
+        let node = &self.components;
         let manifest = node.read_manifest().await?;
         check(node, &manifest, lost)?;
         check_silent(node, &manifest, lost).await?;
@@ -63,7 +63,7 @@ impl Node {
     /// Declares the voting databases of the `lost` nodes lost, and waits until the cluster serves again. `confirm` is
     /// the token from [`RecoveryPlan`].
     pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, OperatorError> {
-        let node = &self.0;
+        let node = &self.components;
         let manifest = node.read_manifest().await?;
         let cluster = &node.config.cluster_id;
         let term = manifest.term;
@@ -125,8 +125,8 @@ impl Node {
 
     /// Takes the lost nodes that are not running off the member list, until they start again.
     async fn unlist(&self, lost: &[NodeId]) -> Result<(), StartError> {
-        let node = &self.0;
-        let connected = self.0.peers.connected();
+        let node = &self.components;
+        let connected = self.components.peers.connected();
         let is_running = |name: &NodeId| *name == node.config.node_id || connected.iter().any(|to| to.node_id == *name);
         let members = node.registry.members();
         for member in members.known() {

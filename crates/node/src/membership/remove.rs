@@ -22,7 +22,7 @@ const SLOW_BUCKET_TIMEOUT: Duration = Duration::from_secs(30);
 impl Node {
     /// Removes a member permanently. One that is running stops by itself; the Primary first transfers leadership.
     pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
-        let node = &self.0;
+        let node = &self.components;
         let draft = self.draft().await?;
         let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
 
@@ -62,7 +62,7 @@ impl Node {
     /// Waits until the engine has taken the withheld vote of `node_id`, unless that vote may outlive its member.
     async fn take_vote(&self, node_id: &NodeId, members: &Members) -> Result<(), MemberError> {
         // The Primary gives up its own vote when it stops, for which it needs the bucket.
-        if *node_id == self.0.config.node_id {
+        if *node_id == self.components.config.node_id {
             let tested = tokio::time::timeout(VOTERS_TIMEOUT, self.test_bucket()).await;
             let tested = tested.map_err(|_| self.why_voters_stay())?;
             tested.map_err(|fault| MemberError::VoteStays(fault.to_string()))?;
@@ -70,7 +70,7 @@ impl Node {
         }
 
         // A change that is in progress may be about to give a connected member a vote.
-        let may_get_vote = || self.is_connected(node_id) && self.0.driver.status().changing;
+        let may_get_vote = || self.is_connected(node_id) && self.components.driver.status().changing;
         let is_taken = || !may_get_vote() && !self.has_vote(node_id);
         if wait_until(VOTERS_TIMEOUT, is_taken).await {
             return Ok(());
@@ -81,7 +81,10 @@ impl Node {
             return Ok(());
         }
 
-        wait_until(SLOW_BUCKET_TIMEOUT, || is_taken() || self.0.health.fault().is_some() || !self.is_primary()).await;
+        wait_until(SLOW_BUCKET_TIMEOUT, || {
+            is_taken() || self.components.health.fault().is_some() || !self.is_primary()
+        })
+        .await;
         if is_taken() { Ok(()) } else { Err(self.why_voters_stay()) }
     }
 
@@ -97,7 +100,7 @@ impl Node {
 
     fn why_voters_stay(&self) -> MemberError {
         let without_failure = "a change of the voters needs the bucket, and has not finished in time";
-        MemberError::VoteStays(self.0.health.fault().unwrap_or_else(|| without_failure.to_owned()))
+        MemberError::VoteStays(self.components.health.fault().unwrap_or_else(|| without_failure.to_owned()))
     }
 }
 

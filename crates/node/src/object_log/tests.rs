@@ -21,11 +21,11 @@ async fn the_object_log_is_read_no_further_once_the_node_ended() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     node.finish().await;
-    let mut waiting = node.0.health.log.call();
-    let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+    let mut waiting = node.components.health.log.call();
+    let mut sink = EngineSink::new(node.components.driver.loader(), &*node.components.driver, CallId(0), &mut waiting);
     let taken = sink.entries(&[], &[], &LogPoint::START).await;
     assert!(taken.is_err(), "{taken:?}");
-    let loaded = node.0.driver.loader().load_log(&*node.0.driver, CallId(0)).await;
+    let loaded = node.components.driver.loader().load_log(&*node.components.driver, CallId(0)).await;
     assert!(matches!(loaded, BucketResult::Unknown), "{loaded:?}: that is not a fault to report");
 }
 
@@ -33,12 +33,12 @@ async fn the_object_log_is_read_no_further_once_the_node_ended() {
 async fn an_interrupted_load_resumes_where_it_stopped() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let end = LogPoint { seq: node.0.local.uploaded().seq.next(), ..node.0.local.uploaded() };
-    let mut waiting = node.0.health.log.call();
-    let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+    let end = LogPoint { seq: node.components.local.uploaded().seq.next(), ..node.components.local.uploaded() };
+    let mut waiting = node.components.health.log.call();
+    let mut sink = EngineSink::new(node.components.driver.loader(), &*node.components.driver, CallId(0), &mut waiting);
     RestoreSink::entries(&mut sink, &[], &[], &end).await.expect("taken");
     assert_eq!(
-        node.0.driver.loader().newest_known_point().await.expect("a point"),
+        node.components.driver.loader().newest_known_point().await.expect("a point"),
         Some(end),
         "this try was broken off"
     );
@@ -50,8 +50,8 @@ async fn only_the_primary_counts_as_elected_for_a_load() {
     let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
-    assert!(LoadEvents::is_elected(&*a.0.driver));
-    assert!(!LoadEvents::is_elected(&*b.0.driver), "it follows");
+    assert!(LoadEvents::is_elected(&*a.components.driver));
+    assert!(!LoadEvents::is_elected(&*b.components.driver), "it follows");
     b.finish().await;
     a.finish().await;
 }
@@ -63,17 +63,18 @@ async fn a_chunk_of_another_election_of_the_same_term_is_ahead_of_the_primary() 
     for directory in &directories {
         let node = alone(directory.path(), |config| config.copies_min = 2).await;
         node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() })).await.expect("a write");
-        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("stored");
+        node.components.local.wait_durable(node.components.state.applied_index()).await.expect("stored");
         nodes.push(node);
         tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     }
-    let ends = [0, 1].map(|at| (nodes[at].term(), nodes[at].0.state.applied_index()));
+    let ends = [0, 1].map(|at| (nodes[at].term(), nodes[at].components.state.applied_index()));
     assert_eq!(ends[0], ends[1], "only the times differ");
-    let own = &nodes[0].0;
+    let own = &nodes[0].components;
     let successor = (nodes[0].term().next(), own.registry.me.session);
     let term_at = |index| own.driver.term_at(index);
     for (node, is_ahead) in nodes.iter().zip([false, true]) {
-        let remains = Remains::read(&node.0.object_log, &own.local.readers, successor, &term_at).await.expect("read");
+        let remains =
+            Remains::read(&node.components.object_log, &own.local.readers, successor, &term_at).await.expect("read");
         assert_eq!(remains.ahead.is_some(), is_ahead);
     }
     for node in nodes {
@@ -86,14 +87,20 @@ async fn a_chunk_of_another_election_of_the_same_term_is_ahead_of_the_primary() 
 async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let tail = node.0.local.uploaded();
+    let tail = node.components.local.uploaded();
     let term = node.term().next();
-    let other = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
-    assert!(matches!(node.0.object_log.create(&other).await, Ok(Created::Landed)));
-    *node.0.driver.loader().progress.loaded.lock() = Some(tail);
-    let sealed = node.0.driver.loader().create_seal(&*node.0.driver, CallId(0), tail.seq.next(), term.next()).await;
+    let other =
+        NewChunk::encode(ChunkWriter::new(&node.components.registry, term).meta_after(&tail), &[]).expect("a seal");
+    assert!(matches!(node.components.object_log.create(&other).await, Ok(Created::Landed)));
+    *node.components.driver.loader().progress.loaded.lock() = Some(tail);
+    let sealed = node
+        .components
+        .driver
+        .loader()
+        .create_seal(&*node.components.driver, CallId(0), tail.seq.next(), term.next())
+        .await;
     assert!(matches!(sealed, BucketResult::SealTaken(_)), "{sealed:?}");
-    assert_eq!(node.0.local.uploaded(), tail, "only the LIST after the seal decides");
+    assert_eq!(node.components.local.uploaded(), tail, "only the LIST after the seal decides");
     node.finish().await;
 }
 
@@ -103,13 +110,14 @@ async fn a_gap_is_crossed_only_with_the_entry_before_its_seal_and_without_a_succ
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() })).await.expect("a put");
-    node.0.driver.wait_uploaded(node.0.state.applied_index()).await.expect("uploaded");
-    let tail = node.0.local.uploaded();
+    node.components.driver.wait_uploaded(node.components.state.applied_index()).await.expect("uploaded");
+    let tail = node.components.local.uploaded();
     let term = node.term();
-    let log = &node.0.object_log;
+    let log = &node.components.object_log;
     let seal = async |term, skipped| {
         let tail = LogPoint { seq: ChunkSeq(tail.seq.0 + skipped), ..tail };
-        let seal = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
+        let seal =
+            NewChunk::encode(ChunkWriter::new(&node.components.registry, term).meta_after(&tail), &[]).expect("a seal");
         assert!(matches!(log.create(&seal).await, Ok(Created::Landed)));
         seal.meta
     };
@@ -130,13 +138,14 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     {
-        let mut waiting = node.0.health.log.call();
-        let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+        let mut waiting = node.components.health.log.call();
+        let mut sink =
+            EngineSink::new(node.components.driver.loader(), &*node.components.driver, CallId(0), &mut waiting);
         sink.begin(None, BUILT_FROM_BYTES - 1).await.expect("it begins");
         assert!(sink.building.is_none(), "not for a little");
         sink.begin(None, BUILT_FROM_BYTES).await.expect("it begins");
         assert!(sink.building.is_some());
-        node.0.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
+        node.components.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
         sink.begin(None, BUILT_FROM_BYTES).await.expect("it begins");
         assert!(sink.building.is_none(), "it did not fit: each try would read all of it again");
     }
@@ -152,15 +161,15 @@ async fn a_long_log_without_a_snapshot_is_built_beside_the_database() {
     for key in ["a", "b"] {
         node.write(put(key.into())).await.expect("a write");
     }
-    let end = node.0.state.store.read().last_index();
+    let end = node.components.state.store.read().last_index();
     node.finish().await;
     let again = tempfile::tempdir().expect("a directory");
     std::fs::rename(directory.path().join("store"), again.path().join("store")).expect("the bucket alone");
     let node = alone(again.path(), |_| ()).await;
-    let partial = node.0.log_thread.with(|db| db.progress().partial_through).await.expect("the log thread");
+    let partial = node.components.log_thread.with(|db| db.progress().partial_through).await.expect("the log thread");
     assert_eq!(partial, LogIndex(0), "all of its entries are whole");
-    assert!(node.0.state.store.read().last_index() >= end);
-    assert_eq!(node.0.state.store.read().key_count(), 2);
+    assert!(node.components.state.store.read().last_index() >= end);
+    assert_eq!(node.components.state.store.read().key_count(), 2);
     assert!(node.write(put("a".into())).await.is_ok());
     node.finish().await;
 }
@@ -192,16 +201,16 @@ async fn a_snapshot_that_did_not_fit_is_not_read_again_without_free_space() {
         state_digest: 0,
         rows: 1,
         base: None,
-        node_id: node.0.config.node_id.clone(),
-        session: node.0.registry.me.session,
+        node_id: node.components.config.node_id.clone(),
+        session: node.components.registry.me.session,
         created_at: UnixMillis(0),
         version: String::new(),
         parts: vec![part],
     };
-    let mut waiting = node.0.health.log.call();
-    let mut sink = EngineSink::new(node.0.driver.loader(), &*node.0.driver, CallId(0), &mut waiting);
+    let mut waiting = node.components.health.log.call();
+    let mut sink = EngineSink::new(node.components.driver.loader(), &*node.components.driver, CallId(0), &mut waiting);
     sink.begin(Some(&manifest), 0).await.expect("it is tried");
-    node.0.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
+    node.components.driver.loader().progress.disk_full.store(true, Ordering::Relaxed);
     let again = sink.begin(Some(&manifest), 0).await;
     assert!(again.as_ref().is_err_and(|e| e.to_string().contains("free space there")), "{again:?}");
     node.finish().await;
@@ -213,11 +222,12 @@ async fn a_snapshot_for_a_peer_states_the_space_that_it_needs() {
     let node = alone(directory.path(), |_| ()).await;
     let put = PutRequest { key: "a".into(), value: vec![1; 1 << 20].into(), ..PutRequest::default() };
     node.write(WriteRequest::Put(put)).await.expect("a write");
-    node.0.local.watch_uploaded().wait_for(|point| point.revision >= Revision(2)).await.expect("an upload");
+    node.components.local.watch_uploaded().wait_for(|point| point.revision >= Revision(2)).await.expect("an upload");
     // The next commit records the upload in the database.
     node.write(WriteRequest::Put(PutRequest { key: "b".into(), ..PutRequest::default() })).await.expect("a write");
     let request = SnapshotPageRequest::default().encode_to_vec().into();
-    let ForwardReply::Answer(page) = node.0.driver.loader().serve_snapshot(&node.0.config.node_id, request).await
+    let ForwardReply::Answer(page) =
+        node.components.driver.loader().serve_snapshot(&node.components.config.node_id, request).await
     else {
         panic!("the request was refused");
     };

@@ -50,7 +50,7 @@ async fn started(between: usize) -> (Node, tempfile::TempDir) {
     }
     node.write(WriteRequest::Put(put("z", "old"))).await.expect("a write");
     // The object log commits here, and a value stays in memory until it is also durable locally.
-    node.0.local.wait_durable(node.0.state.applied_index()).await.expect("held");
+    node.components.local.wait_durable(node.components.state.applied_index()).await.expect("held");
     (node, directory)
 }
 
@@ -93,8 +93,8 @@ async fn snapshot_of(node: &Components, mut rows: Vec<Row>) -> (LogIndex, Restor
 
 /// Builds a [`snapshot`] and installs it, as a replica would.
 async fn install(node: &Node) {
-    let built = snapshot(&node.0).await;
-    install_built(&node.0, built).await;
+    let built = snapshot(&node.components).await;
+    install_built(&node.components, built).await;
 }
 
 async fn install_built(node: &Components, (_, built): (LogIndex, Restore)) {
@@ -109,9 +109,14 @@ async fn install_built(node: &Components, (_, built): (LogIndex, Restore)) {
 
 /// Applies the installed snapshot, as the applier thread would.
 async fn apply_installed(node: &Node) {
-    let end = node.0.log_thread.with(|db| db.end()).await.expect("the log thread");
-    let store = crate::apply::load::load_snapshot(end, &node.0.local.readers, store_config(&node.0.config), &[]);
-    node.0.state.replace(store.expect("loads"));
+    let end = node.components.log_thread.with(|db| db.end()).await.expect("the log thread");
+    let store = crate::apply::load::load_snapshot(
+        end,
+        &node.components.local.readers,
+        store_config(&node.components.config),
+        &[],
+    );
+    node.components.state.replace(store.expect("loads"));
 }
 
 fn value(kv: &KvRef) -> &[u8] {
@@ -180,7 +185,7 @@ async fn a_long_read_restarts_when_a_snapshot_is_installed() {
 #[tokio::test]
 async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     let (node, _directory) = started(0).await;
-    let inner = &node.0;
+    let inner = &node.components;
     let building = || inner.driver.status().building;
     let (index, built) = snapshot(inner).await;
     let ready = Snapshot { built, uploaded: Uploaded::default(), began: tokio::time::Instant::now() };
@@ -213,8 +218,8 @@ async fn watches_need_the_revisions_of_a_snapshot_that_is_not_applied_yet() {
 #[tokio::test]
 async fn a_snapshot_scan_fails_once_another_snapshot_is_installed() {
     let (node, _directory) = started(0).await;
-    let state = node.0.state.store.read().generation();
-    let rows = || node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
+    let state = node.components.state.store.read().generation();
+    let rows = || node.components.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
     let before: Vec<_> = rows().collect().await;
     assert!(!before.is_empty() && before.iter().all(Result::is_ok));
     install(&node).await;
@@ -232,21 +237,21 @@ async fn a_snapshot_installed_during_a_compaction_resurrects_no_deleted_key() {
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
     let deleted = node.write(WriteRequest::DeleteRange(delete)).await.expect("a write").revision;
     let mut all_rows: BTreeMap<Position, Row> = BTreeMap::new();
-    all_rows.extend(rows(&node.0).await.into_iter().map(|row| (row.position, row)));
+    all_rows.extend(rows(&node.components).await.into_iter().map(|row| (row.position, row)));
     // This compaction deletes the put of `a`, and the next one deletes its tombstone.
     compact(deleted).await.expect("compacted");
     node.compact_wait(deleted).await.expect("deleted");
     let next = node.write(WriteRequest::Put(put("m", "old"))).await.expect("a write").revision;
-    let rows_stay = node.0.local.deletions.lock().await;
+    let rows_stay = node.components.local.deletions.lock().await;
     compact(next).await.expect("compacted");
-    eventually("the compaction", || node.0.state.store.read().key_count() <= 2).await;
+    eventually("the compaction", || node.components.state.store.read().key_count() <= 2).await;
     node.write(WriteRequest::Put(put("z", "newer"))).await.expect("a write");
-    all_rows.extend(rows(&node.0).await.into_iter().map(|row| (row.position, row)));
-    let built = snapshot_of(&node.0, all_rows.into_values().collect()).await;
-    install_built(&node.0, built).await;
+    all_rows.extend(rows(&node.components).await.into_iter().map(|row| (row.position, row)));
+    let built = snapshot_of(&node.components, all_rows.into_values().collect()).await;
+    install_built(&node.components, built).await;
     drop(rows_stay);
     // Wait until the row deleter has had the lock.
-    drop(node.0.local.deletions.lock().await);
+    drop(node.components.local.deletions.lock().await);
     apply_installed(&node).await;
     let found = node.range(&all()).await.expect("read");
     assert_eq!(values(&found), [(&b"m"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);
@@ -310,7 +315,7 @@ async fn a_long_list_waits_outside_the_reserve() {
         let large = PutRequest { value: vec![0u8; 1 << 20].into(), ..put(&format!("n{n}"), "") };
         node.write(WriteRequest::Put(large)).await.expect("a write");
     }
-    node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+    node.components.local.wait_durable(node.components.state.applied_index()).await.expect("durable");
     let lists = exhaust(&node, Pool::Shared, SHORT_BYTES_MAX);
     let whole_reserve = exhaust(&node, Pool::Reserve, SHORT_BYTES_MAX).len();
     let request = all();
@@ -334,7 +339,7 @@ async fn a_write_passes_a_comparison_that_waits_for_the_disk() {
     let hung = disk.write().await;
     let read = |_| {
         let disk = disk.clone();
-        node.0.local.client_reads.run(move |_| {
+        node.components.local.client_reads.run(move |_| {
             drop(disk.blocking_read());
             Ok(())
         })

@@ -37,7 +37,7 @@ pub struct MoveView {
 impl Node {
     /// Fails unless the cluster can serve without a bucket until its members have restarted.
     pub fn check_move(&self) -> Result<(), ChangeError> {
-        let why = match self.0.registry.store.authority() {
+        let why = match self.components.registry.store.authority() {
             Authority::Disks => return Ok(()),
             Authority::Bucket => {
                 "this cluster elects through its bucket: first run `netsy cluster set --elections voters`,"
@@ -59,13 +59,13 @@ impl Node {
     }
 
     async fn announce_claim(&self, destination: Destination) {
-        self.0.registry.moves.make(destination, false);
-        self.0.registry.moves.broadcast(&self.0.peers).await;
+        self.components.registry.moves.make(destination, false);
+        self.components.registry.moves.broadcast(&self.components.peers).await;
     }
 
     /// Asks the Primary to move the cluster to the claim that this node has found in its own bucket.
     pub(super) async fn request_move(&self, destination: Destination) -> Result<(), ChangeError> {
-        let node = &self.0;
+        let node = &self.components;
         // The members may have forgotten the announcement, which makes them keep their votes.
         if node.registry.pending_move().is_none() {
             self.announce_claim(destination.clone()).await;
@@ -98,21 +98,21 @@ impl Node {
     /// old bucket any more. After an error, the move may still take effect.
     async fn move_for(&self, member: Voter, destination: Destination) -> Result<(), ChangeError> {
         self.check_move()?;
-        let driver = &self.0.driver;
+        let driver = &self.components.driver;
         // Only a voter can take over and fill the bucket. Until one can, the uploads continue.
         if !driver.is_delegated_voter(&member) {
             let why = format!("{} has no vote that counts without the bucket: restart a voter next", member.node_id);
             return Err(ChangeError::Declined(why));
         }
 
-        let uses_bucket = self.0.registry.store.guard.mismatch().is_none();
+        let uses_bucket = self.components.registry.store.guard.mismatch().is_none();
         if uses_bucket {
             // Whatever is not uploaded by then reaches the new bucket.
             let _ = tokio::time::timeout(OLD_BUCKET_WAIT, driver.wait_uploaded(driver.committed())).await;
         }
 
         let claim = destination.claim;
-        let outcome = || match self.0.registry.moves.complete() {
+        let outcome = || match self.components.registry.moves.complete() {
             Some(completed) if completed.claim == claim => Some(Ok(())),
             _ if self.is_primary() => None,
             _ => Some(Err(ChangeError::Deposed)),
@@ -121,7 +121,7 @@ impl Node {
     }
 
     pub fn move_view(&self) -> MoveView {
-        let registry = &self.0.registry;
+        let registry = &self.components.registry;
         let manifest = registry.manifest();
         let voters = manifest.iter().flat_map(|manifest| &manifest.voters);
         let voters: Vec<_> = voters.map(|voter| voter.node_id.clone()).collect();
@@ -129,7 +129,7 @@ impl Node {
         let latest = registry.store.guard.destination();
 
         MoveView {
-            cluster_id: self.0.config.cluster_id.clone(),
+            cluster_id: self.components.config.cluster_id.clone(),
             cluster_uid: registry.store.cluster_uid(),
             store: registry.store.location(),
             claim: latest.as_ref().map(|destination| destination.claim),

@@ -54,7 +54,7 @@ impl Refiller {
     /// Compares and repairs the bucket whenever a loss is suspected, and repeatedly for as long as a mismatch or an error
     /// lasts.
     pub(crate) async fn run(self) {
-        let guard = &self.node.0.registry.store.guard;
+        let guard = &self.node.components.registry.store.guard;
         let mut reported = None;
         loop {
             let loss_suspected = async {
@@ -65,7 +65,7 @@ impl Refiller {
             hold::round("refill", loss_suspected).await;
 
             let outcome = self.attempt(&mut reported).await;
-            self.node.0.refill_error.record(&outcome);
+            self.node.components.refill_error.record(&outcome);
             if outcome.is_err() {
                 guard.suspected.notify_one();
             }
@@ -78,7 +78,7 @@ impl Refiller {
     ///
     /// `reported` holds the mismatch that was logged last, until that mismatch ends.
     async fn attempt(&self, reported: &mut Option<Mismatch>) -> Result<(), TaskError> {
-        let node = &*self.node.0;
+        let node = &*self.node.components;
         let store = &node.registry.store;
         let bucket = ManifestStore::new(self.buckets.control.clone());
 
@@ -147,7 +147,7 @@ impl Refiller {
         bucket: &ManifestStore,
         fetched: &Fetched<ClusterManifest>,
     ) -> Result<bool, TaskError> {
-        let node = &*self.node.0;
+        let node = &*self.node.components;
         match mismatch {
             Mismatch::Claimed(state) => {
                 if let (ClaimState::Pending, Fetched::Claimed(claim, _)) = (state, fetched) {
@@ -169,7 +169,7 @@ impl Refiller {
 
     /// R31: the cluster leaves its bucket only for a claim of its own, in a bucket that this node can use.
     async fn request_move(&self, claim: &BucketClaim) -> Result<(), TaskError> {
-        let store = &self.node.0.registry.store;
+        let store = &self.node.components.registry.store;
         if Some(claim.cluster_uid) != store.cluster_uid() {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl Refiller {
 
     /// R28: only the location in which a node last registered is refilled.
     fn has_registered_here(&self) -> bool {
-        let node = &*self.node.0;
+        let node = &*self.node.components;
         node.registry.is_registered()
             || node.cache.current().is_some_and(|file| file.cache.is_from(&*self.buckets.control))
     }
@@ -192,7 +192,7 @@ impl Refiller {
     /// Blocks the node's requests to the bucket, and logs `mismatch` once. Halts the node if an operator has replaced
     /// its cluster with a restored cluster (R19).
     fn stop_using_bucket(&self, mismatch: &Mismatch, already_logged: Option<&Mismatch>) {
-        let node = &*self.node.0;
+        let node = &*self.node.components;
         let store = &node.registry.store;
         store.guard.set_mismatch(Some(mismatch.clone()), &store.describe());
         node.bucket_checker.forget_checks();
@@ -218,7 +218,7 @@ impl Refiller {
         list: &MemberList,
         follows_mismatch: bool,
     ) -> Result<(), StartError> {
-        let registry = &self.node.0.registry;
+        let registry = &self.node.components.registry;
         let repairs_all = self.node.is_primary() && !follows_mismatch;
         let claim_for = |registration: &Registration| {
             let is_in_member_list = list.get(&registration.node_id).is_some();
@@ -249,7 +249,7 @@ impl Refiller {
         replaced: &Fetched<ClusterManifest>,
         moved_here: Option<&Destination>,
     ) -> Result<bool, TaskError> {
-        let node = &*self.node.0;
+        let node = &*self.node.components;
         let store = &node.registry.store;
         let driver = &node.driver;
 

@@ -34,7 +34,12 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
     for number in 0..=netsy_runtime::memory::LOG_TAIL.bytes() / value.len() {
         a.write(put(format!("much-{number}"))).await.expect("a write");
     }
-    a.0.local.watch_uploaded().wait_for(|end| end.last_index >= a.0.state.applied_index()).await.expect("uploaded");
+    a.components
+        .local
+        .watch_uploaded()
+        .wait_for(|end| end.last_index >= a.components.state.applied_index())
+        .await
+        .expect("uploaded");
     let c = member(directory.path(), "c", buckets(directory.path()).await, |_| ()).await;
     assert_eq!(c.revision(), a.revision());
     assert!(chunks(&c) > 0);
@@ -47,7 +52,7 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
 async fn a_heartbeat_is_late_after_two_intervals() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let streams = &node.0.streams;
+    let streams = &node.components.streams;
     let stream = netsy_protocol::event::StreamId(1);
     let now = crate::host::clock::boot_millis();
     let interval = streams.heartbeat_interval.as_millis() as u64;
@@ -55,7 +60,8 @@ async fn a_heartbeat_is_late_after_two_intervals() {
         let handle =
             super::Handle { frames: mpsc::channel(1).0, stop: tokio::sync::watch::Sender::new(false), beat_at };
         streams.open.replicas.lock().insert(stream, handle);
-        streams.send_to_replica(stream, ToReplica::Beat(super::StreamEvents::heartbeat(&*node.0.driver, stream)));
+        streams
+            .send_to_replica(stream, ToReplica::Beat(super::StreamEvents::heartbeat(&*node.components.driver, stream)));
         assert_eq!(node.metrics().etcd.late_heartbeats.load(std::sync::atomic::Ordering::Relaxed), late);
     }
     node.finish().await;
@@ -71,10 +77,13 @@ async fn a_large_entry_counts_in_a_replicas_backlog() {
     for _ in 0..100 {
         node.write(put(10)).await.expect("a write");
     }
-    let durable = node.0.state.applied_index();
+    let durable = node.components.state.applied_index();
     node.write(put(1 << 20)).await.expect("a write");
-    assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), LogIndex(0)) < 1 << 20, "of all");
-    assert!(node.0.streams.entry_bytes(node.0.driver.role().acting(), durable) >= 1 << 20);
+    assert!(
+        node.components.streams.entry_bytes(node.components.driver.role().acting(), LogIndex(0)) < 1 << 20,
+        "of all"
+    );
+    assert!(node.components.streams.entry_bytes(node.components.driver.role().acting(), durable) >= 1 << 20);
     node.finish().await;
 }
 
@@ -86,7 +95,7 @@ async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
     let disk = HungDisk::of(&b).await;
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() });
-    let has_capacity = || b.0.log_thread.queue.wait_for_space().now_or_never().is_some();
+    let has_capacity = || b.components.log_thread.queue.wait_for_space().now_or_never().is_some();
     while has_capacity() {
         a.write(put()).await.expect("a write");
     }
@@ -94,12 +103,12 @@ async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
     for _ in 0..2 {
         a.write(put()).await.expect("a write");
     }
-    let following = || b.0.streams.open.following.lock().as_ref().map(|(stream, _)| *stream);
+    let following = || b.components.streams.open.following.lock().as_ref().map(|(stream, _)| *stream);
     let before = following();
-    tokio::time::sleep(2 * b.0.config.heartbeat_interval * b.0.config.degradation_count).await;
+    tokio::time::sleep(2 * b.components.config.heartbeat_interval * b.components.config.degradation_count).await;
     assert_eq!(following(), before, "the stream goes on");
     disk.resume().await;
-    b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+    b.components.state.wait_applied(a.components.state.applied_index()).await.expect("it has come");
     for node in [b, a] {
         node.finish().await;
     }
@@ -115,12 +124,12 @@ async fn bare_peer(node: &Node, address: String) -> (Peers, ProcessId, PrimarySt
         incarnation: me.incarnation,
         session: me.session,
     };
-    let mut registration = node.0.registry.store.registrations().await.expect("listed").remove(0);
+    let mut registration = node.components.registry.store.registrations().await.expect("listed").remove(0);
     registration.node_id = me.node_id.clone();
     registration.incarnation = me.incarnation;
     registration.stopped = true;
     registration.set_session(me.session);
-    node.0.registry.store.swap_registration(None, &registration).await.expect("registered");
+    node.components.registry.store.swap_registration(None, &registration).await.expect("registered");
     let loopback = "127.0.0.1:0".parse().expect("an address");
     let nobody = Arc::new(PeerHandler::default());
     let peers = Peers::start(PeerConfig::default(), local, loopback, None, nobody).await.expect("a port");
@@ -157,7 +166,7 @@ async fn a_long_entry_reaches_a_replica() {
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let value = vec![b'v'; LARGE_BYTES + 1].into();
     a.write(WriteRequest::Put(PutRequest { key: "k".into(), value, ..PutRequest::default() })).await.expect("a write");
-    b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
+    b.components.state.wait_applied(a.components.state.applied_index()).await.expect("it has come");
     assert_eq!(b.revision(), a.revision());
     for node in [b, a] {
         node.finish().await;
@@ -183,12 +192,12 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
         let put = WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put).await.expect("a write");
         // Entries of an earlier term are not in memory.
-        let before = node.0.driver.role().acting().expect("it leads").term;
-        node.0.driver.depose(before);
-        let acting = || node.0.driver.role().acting();
+        let before = node.components.driver.role().acting().expect("it leads").term;
+        node.components.driver.depose(before);
+        let acting = || node.components.driver.role().acting();
         eventually("the next term", || acting().is_some_and(|primary| primary.term > before && primary.leads())).await;
         let term = acting().expect("it leads").term;
-        let (peers, me, mut stream) = bare_peer(&node, node.0.config.advertise_peer[0].clone()).await;
+        let (peers, me, mut stream) = bare_peer(&node, node.components.config.advertise_peer[0].clone()).await;
         // Occupy every blocking thread, so that no entries can be read.
         let (release, hangs) = std::sync::mpsc::channel::<()>();
         let hangs = Arc::new(Mutex::new(hangs));
@@ -205,7 +214,7 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
         for _ in 0..BLOCKING_THREADS {
             begins.recv().await.expect("it hangs");
         }
-        stream.sender.send(&wire::follow(&hello(me, term, node.0.registry.me.session))).await.expect("sent");
+        stream.sender.send(&wire::follow(&hello(me, term, node.components.registry.me.session))).await.expect("sent");
         let mut release = Some(release);
         let mut beats = 0;
         loop {
@@ -241,7 +250,7 @@ async fn a_stream_ends_with_its_connection() {
     // The engine rejects this handshake, and leaves it to the peer to close the stream.
     let hello = hello(me, Term(0), Session(0));
     stream.sender.send(&wire::follow(&hello)).await.expect("sent");
-    let replicas = || node.0.streams.open.replicas.lock().len();
+    let replicas = || node.components.streams.open.replicas.lock().len();
     eventually("the stream to be served", || replicas() == 1).await;
     peers.stop("a test").await;
     eventually("the stream to end", || replicas() == 0).await;

@@ -17,7 +17,7 @@ pub(super) const QUORUM_LATE: &str = "the quorum is slow: writes commit through 
 impl Node {
     /// Brings the derived conditions up to date. Does no I/O.
     pub(crate) fn refresh_conditions(&self) {
-        let node = &*self.0;
+        let node = &*self.components;
         node.conditions.refresh(|| {
             let mut found = of_bucket(node);
             found.extend(of_database(self));
@@ -33,7 +33,7 @@ impl Node {
     ///
     /// The node keeps `probe` and calls it at least once a second, so it must neither block nor hold the node.
     pub fn probe_condition(&self, probed: Probed, probe: impl Fn() -> Option<String> + Send + 'static) {
-        self.0.probes.set(probed, Box::new(probe));
+        self.components.probes.set(probed, Box::new(probe));
     }
 }
 
@@ -109,7 +109,7 @@ fn of_upkeep(node: &Components) -> Found {
 }
 
 fn of_database(node: &Node) -> Found {
-    let components = &*node.0;
+    let components = &*node.components;
     let mut found = node.integrity_status().problems();
     if let Some(damage) = damage(node) {
         found.push((Kind::DatabaseDamaged, Occurrence::new("database", damage)));
@@ -250,14 +250,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let alarm = |active| WriteRequest::Alarm { member_id: 7, alarm: AlarmKind::NoSpace, active };
-        let is_raised = || node.0.conditions.all().iter().any(|condition| condition.name == "alarm_active");
+        let is_raised = || node.components.conditions.all().iter().any(|condition| condition.name == "alarm_active");
 
-        node.0.proposer.submit(alarm(true)).await.expect("an alarm");
+        node.components.proposer.submit(alarm(true)).await.expect("an alarm");
         eventually("the condition", is_raised).await;
-        let problems = node.0.conditions.problems();
+        let problems = node.components.conditions.problems();
         assert!(problems[0].starts_with("alarm NOSPACE of a removed node: "), "{problems:?}");
 
-        node.0.proposer.submit(alarm(false)).await.expect("disarmed");
+        node.components.proposer.submit(alarm(false)).await.expect("disarmed");
         eventually("the end of the condition", || !is_raised()).await;
         node.finish().await;
     }
@@ -271,7 +271,7 @@ mod tests {
         node.probe_condition(Probed::LocalStore, move || probed.get());
         let condition = || {
             node.refresh_conditions();
-            node.0.conditions.all().into_iter().find(|condition| condition.name == "bucket_not_configured")
+            node.components.conditions.all().into_iter().find(|condition| condition.name == "bucket_not_configured")
         };
 
         state.set("another host");
@@ -288,8 +288,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
 
-        node.0.row_deleter.error.set("no disk");
-        let found = of_upkeep(&node.0);
+        node.components.row_deleter.error.set("no disk");
+        let found = of_upkeep(&node.components);
         let [(Kind::DiskUpkeepFailing, occurrence)] = &found[..] else { panic!("{} occurrences", found.len()) };
         assert_eq!(occurrence.message, "cannot delete compacted rows: no disk");
 
@@ -297,7 +297,7 @@ mod tests {
         node.write(put()).await.expect("a write");
         let revision = node.write(put()).await.expect("a write").revision;
         node.write(WriteRequest::Compact { revision }).await.expect("compacted");
-        eventually("the deletion", || of_upkeep(&node.0).is_empty()).await;
+        eventually("the deletion", || of_upkeep(&node.components).is_empty()).await;
         node.finish().await;
     }
 }

@@ -63,10 +63,10 @@ pub(crate) struct Cache {
 impl Node {
     /// The reports of this node and of every connected one. Each node then begins a rehearsal of this `depth`.
     pub async fn health_of_nodes(&self, depth: Depth) -> BTreeMap<NodeId, NodeHealth> {
-        let Cache { without_bucket, with_bucket } = &self.0.status_cache.health;
+        let Cache { without_bucket, with_bucket } = &self.components.status_cache.health;
         let mut cache = if depth == Depth::Bucket { with_bucket } else { without_bucket }.lock().await;
         if cache.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TIME) {
-            let remotes = self.0.peers.connected();
+            let remotes = self.components.peers.connected();
             let requested = Instant::now();
             let reports = join_all(remotes.iter().map(|remote| self.request_health(&remote.node_id, depth))).await;
 
@@ -75,25 +75,25 @@ impl Node {
             add_to_ages(&mut reports, requested.elapsed());
 
             // This node's own report is left out: a voter that it has just lost may still be in the cache.
-            mark_disconnected_voters(&mut reports, &voters(&self.0));
+            mark_disconnected_voters(&mut reports, &voters(&self.components));
             *cache = Some((Instant::now(), reports));
         }
 
         let (received, mut reports) = cache.clone().unwrap_or_else(|| (Instant::now(), Reports::new()));
         add_to_ages(&mut reports, received.elapsed());
-        reports.insert(self.0.config.node_id.clone(), self.own_health(depth));
+        reports.insert(self.components.config.node_id.clone(), self.own_health(depth));
         reports
     }
 
     /// The name and the severity of every kind of condition, and how many of that kind this node has.
     pub fn condition_counts(&self) -> Vec<(&'static str, &'static str, usize)> {
         self.refresh_conditions();
-        self.0.conditions.counts()
+        self.components.conditions.counts()
     }
 
     /// Whether this node is clearly slower than the other voters, for each possible reason.
     pub fn slow_by_reason(&self) -> [(&'static str, bool); 2] {
-        let slowness = self.0.latency.slowness();
+        let slowness = self.components.latency.slowness();
         [
             ("disk", matches!(slowness, Some(Slowness::Disk(..)))),
             ("round_trip", matches!(slowness, Some(Slowness::Responses(..)))),
@@ -103,7 +103,7 @@ impl Node {
     async fn request_health(&self, of: &NodeId, depth: Depth) -> Option<(NodeId, NodeHealth)> {
         let body = if depth == Depth::Bucket { Bytes::from_static(b"bucket") } else { Bytes::new() };
         // A refusal is prompt, so only silence outlasts the shorter timeout.
-        let call = self.0.peers.call(of, PeerCall::Health, body, 2 * REQUEST_TIMEOUT);
+        let call = self.components.peers.call(of, PeerCall::Health, body, 2 * REQUEST_TIMEOUT);
         let health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
             Ok(response) => NodeHealth::decode(response?).ok()?,
             Err(_) => {
@@ -114,7 +114,7 @@ impl Node {
     }
 
     fn own_health(&self, depth: Depth) -> NodeHealth {
-        let node = &*self.0;
+        let node = &*self.components;
 
         // The age is read first, so that the conditions are at least as recent.
         let restart_check_age_ms = node.conditions.rehearsals.age_ms(depth);

@@ -89,7 +89,7 @@ impl StatusCache {
 impl Node {
     /// The node's current status.
     pub fn status(&self) -> NodeStatus {
-        let node = &self.0;
+        let node = &self.components;
         let metrics = &node.metrics;
         let fault = metrics.local_fault().map(|e| format!("local database: {e}"));
         let bucket_missed = self.bucket_missed();
@@ -123,14 +123,14 @@ impl Node {
 
     /// Whether the bucket is a directory inside the data directory, and would be lost with it.
     pub fn is_bucket_in_data_dir(&self) -> bool {
-        is_inside(&self.0.object_log.bucket().describe(), &self.0.config.data_dir)
+        is_inside(&self.components.object_log.bucket().describe(), &self.components.config.data_dir)
     }
 
     /// Reads, lists and writes the bucket now. An idle node may not have written for minutes, so it knows of no fault.
     pub async fn test_bucket(&self) -> Result<(), BucketTestError> {
         // A test fails if another one rewrites this node's registration meanwhile.
         for _ in 0..BUCKET_TESTS_MAX {
-            if self.0.driver.is_bucket_usable().await? {
+            if self.components.driver.is_bucket_usable().await? {
                 return Ok(());
             }
         }
@@ -140,11 +140,11 @@ impl Node {
     /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object
     /// is reported by every node that needs it.
     fn bucket_missed(&self) -> Option<String> {
-        let role = self.0.driver.role();
-        let health = &self.0.health;
+        let role = self.components.driver.role();
+        let health = &self.components.health;
         let primary = role.primary();
         let leaderless = !role.has_leader();
-        if primary.is_some() && self.0.driver.is_delegated() {
+        if primary.is_some() && self.components.driver.is_delegated() {
             return None;
         }
         let fault = health.faults.current(primary.is_some() || leaderless);

@@ -125,7 +125,7 @@ pub struct ElectorStats {
 impl Node {
     /// Returns the node's current statistics. Holds the engine's lock while it reads the engine's status.
     pub fn stats(&self) -> NodeStats {
-        let node = &self.0;
+        let node = &self.components;
         let status = node.driver.status();
         let members = node.registry.members();
         let registered = status.nodes.iter().filter(|n| !n.node.stopped && !members.is_removed(&n.node.node_id));
@@ -182,8 +182,8 @@ impl Node {
 
     /// Includes the stopped members of a cluster in etcd mode.
     pub fn links(&self) -> Vec<LinkStats> {
-        let peers = &self.0.peers;
-        let registry = &self.0.registry;
+        let peers = &self.components.peers;
+        let registry = &self.components.registry;
         let link = |node_id: &NodeId| {
             let failures = peers.failures(node_id);
             LinkStats {
@@ -199,11 +199,11 @@ impl Node {
 
     /// Bytes written to the local database's write-ahead log since the node started.
     pub fn wal_bytes_written(&self) -> u64 {
-        self.0.local.readers.wal_bytes_written()
+        self.components.local.readers.wal_bytes_written()
     }
 
     fn health(&self) -> Health {
-        let node = &self.0;
+        let node = &self.components;
         if !node.driver.role().has_had_leader() || !node.state.store.matches_database() {
             return Health::Loading;
         }

@@ -52,7 +52,7 @@ pub(super) struct Voters {
 impl Voters {
     /// `None` on a replica.
     pub(super) fn of_primary(node: &Node) -> Option<Self> {
-        let manifest = node.0.driver.status().manifest?;
+        let manifest = node.components.driver.status().manifest?;
         if !node.is_primary() {
             return None;
         }

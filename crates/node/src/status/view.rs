@@ -110,7 +110,7 @@ pub struct StatusView {
 impl Node {
     /// Returns a summary of the cluster.
     pub async fn status_view(&self) -> StatusView {
-        let node = &self.0;
+        let node = &self.components;
         let (snapshots, primary) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
         let primary = primary.as_ref();
 
@@ -164,13 +164,13 @@ impl Node {
 
     /// Whether a new node could restore the cluster now. A replica requests the Primary's verdict.
     pub async fn restorability(&self) -> Restorability {
-        let primary = PrimaryView::fetch(&self.0).await;
-        verdict_of(&self.0, primary.as_ref())
+        let primary = PrimaryView::fetch(&self.components).await;
+        verdict_of(&self.components, primary.as_ref())
     }
 
     /// How long this process has run as this node.
     pub fn uptime(&self) -> Duration {
-        self.0.status_cache.started.elapsed()
+        self.components.status_cache.started.elapsed()
     }
 }
 

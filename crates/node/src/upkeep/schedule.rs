@@ -338,7 +338,10 @@ mod tests {
         };
         assert_eq!(newest.node_id, a.identity().node_id);
         assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it makes no further attempt");
-        eventually("the end of the replica's error", || b.0.bucket_checker.snapshotter.errors.first().is_none()).await;
+        eventually("the end of the replica's error", || {
+            b.components.bucket_checker.snapshotter.errors.first().is_none()
+        })
+        .await;
         b.finish().await;
         a.finish().await;
     }
@@ -352,7 +355,7 @@ mod tests {
 
         let buckets = Buckets { data: refuses.clone(), ..shared };
         let node = member(directory.path(), "a", buckets, |config| config.snapshot_records = 1).await;
-        let errors = &node.0.bucket_checker.snapshotter.errors;
+        let errors = &node.components.bucket_checker.snapshotter.errors;
 
         let put = PutRequest { key: "k".into(), ..PutRequest::default() };
         node.write(WriteRequest::Put(put)).await.expect("a write");

@@ -45,7 +45,7 @@ async fn encrypted(directory: &Path) -> (Node, [PathBuf; 2]) {
 
 /// Runs every check now.
 async fn check(node: &Node) -> RestoreState {
-    let checker = &node.0.bucket_checker;
+    let checker = &node.components.bucket_checker;
     let budget =
         ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time: Duration::from_secs(60), is_rationed: false };
     checker.check_keys(&mut UnwrapCheck::default(), Tried::Each).await;
@@ -100,15 +100,16 @@ async fn damage_is_not_repaired_until_a_member_could_start() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node).await;
-    node.0.driver.wait_uploaded(node.0.state.applied_index()).await.expect("uploaded");
-    eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+    node.components.driver.wait_uploaded(node.components.state.applied_index()).await.expect("uploaded");
+    eventually("a voter", || node.components.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty()))
+        .await;
     let store = directory.path().join("store");
     let registration = store.join("nodes/n.json");
     let aside = directory.path().join("aside");
     fs::rename(&registration, &aside).expect("moved");
     // Keeps the node from writing its registration again in the background.
     fs::create_dir(&registration).expect("a directory");
-    fs::remove_file(store.join(netsy_objects::layout::chunk(node.0.local.uploaded().seq))).expect("removed");
+    fs::remove_file(store.join(netsy_objects::layout::chunk(node.components.local.uploaded().seq))).expect("removed");
 
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
     let status = node.bucket_status();
@@ -129,7 +130,7 @@ async fn a_lone_member_that_restarts_does_not_promise_to_survive_its_disk() {
     put(&node).await;
     node.drain().await.expect("drains");
     // The next process starts with this manifest.
-    assert!(node.0.registry.manifest().expect("a manifest").voters.is_empty());
+    assert!(node.components.registry.manifest().expect("a manifest").voters.is_empty());
     let line = node.survives().expect("a line");
     assert!(line.contains("losing the disk loses the most recent writes"), "{line}");
     node.finish().await;
@@ -161,7 +162,7 @@ async fn the_durability_line_says_that_the_bucket_is_unchecked() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
     put(&node).await;
-    let line = |state| node.0.bucket_checker.durability(state).expect("a line");
+    let line = |state| node.components.bucket_checker.durability(state).expect("a line");
     assert!(line(RestoreState::Unknown).ends_with("the bucket has not been checked yet"));
     assert!(!line(RestoreState::Restorable).contains("has not been checked"));
     node.finish().await;
@@ -173,7 +174,10 @@ async fn a_missing_registration_prevents_neither_the_last_stop_nor_a_restore() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         put(&node).await;
-        eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+        eventually("a voter", || {
+            node.components.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())
+        })
+        .await;
         fs::remove_file(directory.path().join("store/nodes/n.json")).expect("removed");
         if is_noticed {
             assert_eq!(check(&node).await, RestoreState::Unrestorable);
@@ -194,7 +198,8 @@ async fn another_nodes_corrupt_registration_keeps_no_cluster_from_being_restored
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node).await;
-    eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+    eventually("a voter", || node.components.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty()))
+        .await;
     let other = directory.path().join("store/nodes/other.json");
     fs::write(&other, "{").expect("written");
     assert_eq!(check(&node).await, RestoreState::Restorable);

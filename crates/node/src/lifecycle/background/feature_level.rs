@@ -124,13 +124,15 @@ mod tests {
 
     async fn stop(node: Node) {
         node.finish().await;
-        node.0.local.readers.close();
+        node.components.local.readers.close();
     }
 
     /// The level that the node would raise its cluster to, if it supported the next one.
     async fn accepted(node: &Node) -> FeatureLevel {
-        node.0.driver.refresh_registrations().await;
-        accepted_level(&node.0.registry, &node.0.driver, FeatureLevel(LEVEL + 1), &mut None).await.expect("checked")
+        node.components.driver.refresh_registrations().await;
+        accepted_level(&node.components.registry, &node.components.driver, FeatureLevel(LEVEL + 1), &mut None)
+            .await
+            .expect("checked")
     }
 
     /// Starts a node whose registration accepts the next level. Its own task never asks for that level.
@@ -138,7 +140,7 @@ mod tests {
         let node = Node::start_on(open(directory, "a", LEVEL).await.expect("open"), None).expect("start");
         node.serving().await.expect("serves");
         let accept = |own: &mut Registration| own.set_feature_level_max(FeatureLevel(LEVEL + 1));
-        node.0.registry.store.amend(&node.0.registry.me.node_id, accept).await.expect("amended");
+        node.components.registry.store.amend(&node.components.registry.me.node_id, accept).await.expect("amended");
         node
     }
 
@@ -160,7 +162,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         drop(open(directory.path(), "b", LEVEL).await.expect("b registers"));
         let node = start(directory.path()).await;
-        let registry = &node.0.registry;
+        let registry = &node.components.registry;
         let old = NodeId::new("b").expect("name");
         let mut manifest = (*registry.manifest().expect("a manifest")).clone();
         manifest.voters.push(Voter { node_id: old.clone(), incarnation: Incarnation(1) });

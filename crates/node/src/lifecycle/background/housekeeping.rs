@@ -35,7 +35,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
 pub(crate) async fn measure_sizes(node: Node) {
-    let Components { config, local, metrics, .. } = &*node.0;
+    let Components { config, local, metrics, .. } = &*node.components;
     let mut warned = false;
     loop {
         local.measure_size().await;
@@ -94,7 +94,7 @@ pub(crate) async fn save_idle_progress(
 
 /// Copies new keys to the file from which the next start reads them.
 pub(crate) async fn update_index_cache(node: Node) {
-    let Components { local, index_cache_error, .. } = &*node.0;
+    let Components { local, index_cache_error, .. } = &*node.components;
     loop {
         tokio::time::sleep(INDEX_CACHE_INTERVAL).await;
 
@@ -118,7 +118,7 @@ pub(crate) async fn update_index_cache(node: Node) {
 /// Logs what only the passing of time reveals: requests without a response, stalled uploads and overdue checks. Also
 /// derives the conditions, so that their log lines do not wait for a status request.
 pub(crate) async fn log_health(node: Node) {
-    let Components { health, bucket_checker, .. } = &*node.0;
+    let Components { health, bucket_checker, .. } = &*node.components;
     loop {
         health.log.log_if_new();
         health.control.log_if_new();
@@ -129,7 +129,7 @@ pub(crate) async fn log_health(node: Node) {
 }
 
 pub(crate) async fn compare_clocks(node: Node) {
-    let Components { peers, conditions, .. } = &*node.0;
+    let Components { peers, conditions, .. } = &*node.components;
     tokio::time::sleep(FIRST_CLOCK_CHECK).await;
     loop {
         conditions.set(Kind::ClocksDiffer, clock_skew::check(peers).await);
@@ -178,9 +178,9 @@ mod tests {
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         node.write(WriteRequest::Put(put)).await.expect("a write");
-        let applied = node.0.state.applied_index();
+        let applied = node.components.state.applied_index();
         let persisted =
-            async || node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread");
+            async || node.components.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread");
         wait_for("the applied index to be persisted", async || persisted().await >= applied).await;
         node.finish().await;
     }

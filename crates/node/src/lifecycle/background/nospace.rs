@@ -14,11 +14,11 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn clear_repeatedly(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        node.0.state.store.writer_passed().await;
+        node.components.state.store.writer_passed().await;
 
         for member_id in clearable(&node) {
             let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: false };
-            if let Err(error) = node.0.proposer.submit(request).await {
+            if let Err(error) = node.components.proposer.submit(request).await {
                 tracing::debug!(%error, "the NOSPACE alarm is left to the next attempt or to the Primary");
             }
         }
@@ -27,14 +27,14 @@ pub(crate) async fn clear_repeatedly(node: Node) {
 
 /// The IDs of the members whose NOSPACE alarm was raised by the quota, and for which enough space has been freed since.
 fn clearable(node: &Node) -> Vec<u64> {
-    let usage = &node.0.local.usage;
+    let usage = &node.components.local.usage;
     // The usage can be compared with the quota only once the space that compaction has released is known.
     if !usage.knows_released() {
         return Vec::new();
     }
 
-    let store = node.0.state.store.read();
-    node.0.metrics.alarm_causes.clearable(&store, usage.bytes(), node.0.config.db_bytes_max)
+    let store = node.components.state.store.read();
+    node.components.metrics.alarm_causes.clearable(&store, usage.bytes(), node.components.config.db_bytes_max)
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
         let opened = Opened::with_settings(&settings, buckets(directory).await).await.expect("opens");
         let node = Node::start_on(opened, None).expect("starts");
         node.serving().await.expect("serves");
-        eventually("the quota to apply", || node.0.local.usage.knows_released()).await;
+        eventually("the quota to apply", || node.components.local.usage.knows_released()).await;
         node
     }
 
@@ -86,17 +86,18 @@ mod tests {
             written += 1;
             assert!(written < 30, "the quota does not apply");
         }
-        let alarms = || node.0.state.store.read().alarms();
+        let alarms = || node.components.state.store.read().alarms();
         assert_eq!(alarms().len(), 1);
         let witness = AlarmCauses::default();
         let latecomer = AlarmCauses::default();
-        let cleared = |causes: &AlarmCauses, used| causes.clearable(&node.0.state.store.read(), used, QUOTA).len();
+        let cleared =
+            |causes: &AlarmCauses, used| causes.clearable(&node.components.state.store.read(), used, QUOTA).len();
         assert_eq!([QUOTA, QUOTA / 100 * 81, QUOTA / 100 * 79].map(|used| cleared(&witness, used)), [0, 0, 1]);
         assert_eq!([QUOTA / 2, 0].map(|used| cleared(&latecomer, used)), [0, 0]);
 
         let by_hand = WriteRequest::Alarm { member_id: 7, alarm: AlarmKind::NoSpace, active: true };
         node.write(by_hand).await.expect("raised");
-        assert_eq!(cleared(&node.0.metrics.alarm_causes, QUOTA), 0);
+        assert_eq!(cleared(&node.components.metrics.alarm_causes, QUOTA), 0);
         delete_and_compact(&node, "k").await;
         eventually("the alarm to clear", || alarms().len() < 2).await;
         assert_eq!(alarms(), [(7, AlarmKind::NoSpace)]);
@@ -116,9 +117,10 @@ mod tests {
         // The tombstone and the put.
         let expected = 68 + 2_068;
         assert_eq!(node.quota_usage()[0].bytes, expected);
-        let end = node.0.log_thread.with(|db| db.end()).await.expect("the log thread");
-        let quotas = node.0.state.store.read().prefix_quotas();
-        let loaded = load_snapshot(end, &node.0.local.readers, store_config(&node.0.config), &quotas).expect("loads");
+        let end = node.components.log_thread.with(|db| db.end()).await.expect("the log thread");
+        let quotas = node.components.state.store.read().prefix_quotas();
+        let loaded = load_snapshot(end, &node.components.local.readers, store_config(&node.components.config), &quotas)
+            .expect("loads");
         assert_eq!(loaded.quota_usage()[0].bytes, expected);
         node.finish().await;
     }

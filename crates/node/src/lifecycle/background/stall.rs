@@ -217,9 +217,9 @@ mod tests {
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put()).await.expect("a write");
-        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+        node.components.local.wait_durable(node.components.state.applied_index()).await.expect("durable");
         // SQLite reports exhausted row IDs as it reports a full disk.
-        let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
+        let other = rusqlite::Connection::open(node.components.config.data_dir.join("db.sqlite3")).expect("open");
         other.busy_timeout(Duration::from_secs(60)).expect("a timeout");
         let fill = "BEGIN IMMEDIATE;
             CREATE TABLE exhausted (id INTEGER PRIMARY KEY AUTOINCREMENT);
@@ -252,19 +252,20 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
-        eventually("a second voter", || a.0.driver.status().manifest.is_some_and(|m| m.voters.len() == 2)).await;
+        eventually("a second voter", || a.components.driver.status().manifest.is_some_and(|m| m.voters.len() == 2))
+            .await;
         let disk = HungDisk::of(&b).await;
         let put_bytes = |bytes: usize| {
             let put = PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() };
             a.write(WriteRequest::Put(put))
         };
-        eventually("the hang to be reported", || b.0.state.stall.disk_hangs.load(Ordering::Relaxed)).await;
+        eventually("the hang to be reported", || b.components.state.stall.disk_hangs.load(Ordering::Relaxed)).await;
         let revision = put_bytes(1).await.expect("a write").revision;
         let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
         assert_eq!(b.range(&key).await.expect("a read").header_revision, revision);
 
         b.refresh_conditions();
-        assert!(b.0.conditions.all().iter().any(|condition| condition.name == "disk_hangs"));
+        assert!(b.components.conditions.all().iter().any(|condition| condition.name == "disk_hangs"));
 
         for _ in 0..26 {
             put_bytes(1 << 20).await.expect("a write");

@@ -44,7 +44,7 @@ pub(crate) struct PeerHandler {
 }
 
 /// Listens for other nodes, and connects to them.
-pub(crate) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), StartError> {
+pub(crate) fn listen(Node { components: node }: &Node, listen: PeerEndpoint) -> Result<(), StartError> {
     let ProcessId { node_id, incarnation, session } = node.registry.me.clone();
     // Peers know each other by the name in their certificates, which a restored cluster need not have.
     let certified_name = listen.tls.as_ref().and_then(PeerTls::cluster_id);
@@ -163,7 +163,7 @@ impl Handler for PeerHandler {
     }
 
     fn members(&self) -> BoxFuture<'static, Option<Bytes>> {
-        let node = self.node.upgrade().map(Node);
+        let node = self.node.upgrade().map(|components| Node { components });
         async move { Some(member_list::to_json(&node?.members().await)) }.boxed()
     }
 
@@ -198,7 +198,7 @@ impl Handler for PeerHandler {
                 async move { rehearsal::dial_back(&node, &from.node_id).await }.boxed()
             }
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
-            Some(PeerCall::Health) => ready(health::serve(&Node(node), &request.body)).boxed(),
+            Some(PeerCall::Health) => ready(health::serve(&Node { components: node }, &request.body)).boxed(),
             Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
             Some(PeerCall::Latency) => ready(node.latency.serve(request.body)).boxed(),
             Some(PeerCall::LoadKey) => {
@@ -207,7 +207,7 @@ impl Handler for PeerHandler {
             Some(PeerCall::PrimaryView) => primary_view::serve(node).boxed(),
             Some(PeerCall::ReachedClaim) => {
                 let from = Voter { node_id: from.node_id.clone(), incarnation: from.incarnation };
-                async move { Node(node).serve_reached_claim(from, &request.body).await }.boxed()
+                async move { Node { components: node }.serve_reached_claim(from, &request.body).await }.boxed()
             }
             Some(PeerCall::RefreshMembership) => async move {
                 node.driver.refresh_registrations().await;

@@ -73,7 +73,7 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
         }
     }
 
-    node.0.conditions.set(Kind::ClientUrlUnusable, warning);
+    node.components.conditions.set(Kind::ClientUrlUnusable, warning);
     let remedy = "If that is intended, restart the node regardless";
     obstacle.map_or(Ok(()), |failure| Err(RehearsalFailure::new(Step::Addresses, format!("{failure}. {remedy}"))))
 }

@@ -51,12 +51,12 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
 /// Whether the settings or the files have changed in a way that only a request can judge.
 pub(super) async fn is_in_doubt(next: &NextStart, running: &Running) -> bool {
     next.storage != running.started.storage
-        || running.node.0.metrics.store.has_unusable_credentials_file()
+        || running.node.components.metrics.store.has_unusable_credentials_file()
         || check_known_key(next, running).await.is_err()
 }
 
 fn is_leaving_bucket(running: &Running) -> bool {
-    let registry = &running.node.0.registry;
+    let registry = &running.node.components.registry;
     registry.pending_move().is_some() || registry.store.guard.mismatch().is_some_and(|mismatch| mismatch.is_move())
 }
 
@@ -94,7 +94,7 @@ async fn find_cluster(
     running: Option<&Running>,
 ) -> Result<Option<(Arc<dyn Bucket>, Content)>, RehearsalFailure> {
     // Taken before the read, so that a newer manifest does not make the bucket look old.
-    let known = running.and_then(|running| running.node.0.registry.store.newest());
+    let known = running.and_then(|running| running.node.components.registry.store.newest());
     let cache = if running.is_none() { read_cache(next).await } else { None };
     let Some(bucket) = open(next, running.is_some() || cache.is_some(), running).await? else { return Ok(None) };
     let is_own_bucket = match running {
@@ -229,7 +229,7 @@ fn check_new_location(
     running: &Running,
     bucket: &dyn Bucket,
 ) -> Result<(), RehearsalFailure> {
-    let store = &running.node.0.registry.store;
+    let store = &running.node.components.registry.store;
     let is_clusters = match content {
         Content::Nothing => false,
         Content::Claim(claim) => {
@@ -288,7 +288,7 @@ fn check_name(content: &Content, next: &NextStart) -> Result<(), RehearsalFailur
 
 /// Tries the wrapping keys on the data key that the node has cached. Sends no request.
 async fn check_known_key(next: &NextStart, running: &Running) -> Result<(), RehearsalFailure> {
-    let store = &running.node.0.registry.store;
+    let store = &running.node.components.registry.store;
     if let Some(manifest) = store.newest() {
         encryption::check_requirement(&next.keys, &manifest)
             .map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error))?;

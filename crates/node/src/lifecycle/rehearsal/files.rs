@@ -15,7 +15,7 @@ pub(super) async fn check_certificates(next: &NextStart) -> Result<(), Rehearsal
 }
 
 pub(super) async fn check_data_directory(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
-    let node = running.map(|running| &*running.node.0);
+    let node = running.map(|running| &*running.node.components);
     let Some(directory) = node.map(|node| &node.config.data_dir).or(next.data_dir.as_ref()).cloned() else {
         return Ok(());
     };

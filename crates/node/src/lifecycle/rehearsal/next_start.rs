@@ -65,7 +65,7 @@ impl NextStart {
 /// Fails if the settings now name another data directory, cluster or member than the running node's.
 pub(super) async fn check_identity(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
     let Some(Running { node, started, .. }) = running else { return Ok(()) };
-    let node = &*node.0;
+    let node = &*node.components;
     let changed = |what: String| Err(RehearsalFailure::new(Step::Settings, what));
 
     if let Some((other, own)) = next.data_dir.as_ref().zip(started.data_dir.as_ref())

@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Dials the peers and the entries of `peer_list`, with the `changed_tls` if the settings name other certificates now.
 pub(super) async fn check(node: &Node, changed_tls: Option<&PeerTls>, peer_list: &[String]) {
-    let dialer = Dialer { node: &node.0, changed_tls };
+    let dialer = Dialer { node: &node.components, changed_tls };
     tokio::join!(check_peers(dialer), check_peer_list(dialer, peer_list));
     check_members(node);
 }
@@ -192,7 +192,7 @@ async fn check_peer_list(dialer: Dialer<'_>, urls: &[String]) {
 
 /// On the Primary, finds the etcd-mode members that neither run nor vote. The status reports missing voters itself.
 fn check_members(node: &Node) {
-    let Components { registry, peers, conditions, .. } = &*node.0;
+    let Components { registry, peers, conditions, .. } = &*node.components;
     if !node.is_primary() || !node.has_membership() {
         conditions.set(Kind::MemberAbsent, []);
         return;

@@ -25,7 +25,7 @@ const BUCKET_BURST: u32 = 60;
 pub(crate) async fn run(node: Node, settings: StartSettings, buckets: Buckets, peer_list: Vec<String>) {
     let StartSettings { started, read_again } = settings;
     let running = Running { node, started, buckets, peer_list, access: Default::default(), urls: Default::default() };
-    let rehearsals = &running.node.0.conditions.rehearsals;
+    let rehearsals = &running.node.components.conditions.rehearsals;
     let mut limit = RateLimit { paid_until: Instant::now() };
     // They stand until the next rehearsal that includes the bucket.
     let mut bucket_obstacles = vec![];
@@ -65,13 +65,13 @@ pub(crate) async fn run(node: Node, settings: StartSettings, buckets: Buckets, p
 }
 
 /// The bucket works now, so a verdict that says otherwise need not stand until the next periodic check.
-fn refresh_verdict(Node(node): &Node) {
+fn refresh_verdict(Node { components: node }: &Node) {
     if node.driver.role().is_primary() && node.bucket_checker.verdict().state != RestoreState::Restorable {
         node.registry.store.guard.damaged.notify_one();
     }
 }
 
-fn report(Node(node): &Node, next: &NextStart, obstacles: Vec<RehearsalFailure>) {
+fn report(Node { components: node }: &Node, next: &NextStart, obstacles: Vec<RehearsalFailure>) {
     let certificate = obstacles.iter().find(|obstacle| obstacle.step == Step::Certificates);
     node.driver.set_unusable_certificate(certificate.map(|obstacle| obstacle.error.clone()));
 

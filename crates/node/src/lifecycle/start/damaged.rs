@@ -30,20 +30,20 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 impl Node {
     /// What is wrong with the local database, if any check has found it damaged.
     pub fn damage(&self) -> Option<String> {
-        self.0.local.readers.damage()
+        self.components.local.readers.damage()
     }
 
     /// Resolves once there is [`damage`](Self::damage). Stop serving clients, then call
     /// [`close_damaged`](Self::close_damaged).
     pub async fn damaged(&self) {
-        self.0.local.readers.wait_for_damage().await;
+        self.components.local.readers.wait_for_damage().await;
     }
 
     /// Leaves the cluster gracefully if it still can, and closes the database. The next start quarantines it.
     pub async fn close_damaged(&self) -> Result<(), StartError> {
         log_damage(&self.damage().unwrap_or_default());
 
-        self.0.driver.give_up_vote();
+        self.components.driver.give_up_vote();
         let drained = self.drain().await;
         let departed = self.depart().await;
         if let Err(reason) = drained.and(departed) {
@@ -51,7 +51,7 @@ impl Node {
         }
 
         self.finish().await;
-        let readers = self.0.local.readers.clone();
+        let readers = self.components.local.readers.clone();
         blocking(move || readers.close()).await
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn check_cas(
 /// Logs what a node with an empty disk found in a used bucket, unless it only joined a running cluster or an import
 /// has just filled the bucket. The node `was_alone` if no other node was registered as running when it started.
 pub(super) async fn announce(node: Node, was_alone: bool) {
-    let store = &node.0.registry.store;
+    let store = &node.components.registry.store;
     let manifest_at_start = store.newest();
     if node.serving().await.is_err() {
         return;
@@ -74,7 +74,7 @@ pub(super) async fn announce(node: Node, was_alone: bool) {
         }
     }
 
-    let last_write = end_at(&node.0, node.0.driver.log_before(node.term())).await.time;
+    let last_write = end_at(&node.components, node.components.driver.log_before(node.term())).await.time;
     let age_seconds = last_write.map(|time| unix_millis().0.saturating_sub(time.0).max(0) / 1_000);
     let keys = node.status().keys;
     let age = age_seconds.map_or_else(|| "unknown".to_owned(), ago);
@@ -86,7 +86,7 @@ pub(super) async fn announce(node: Node, was_alone: bool) {
         keys,
         age_seconds,
         "started with an empty disk and resumed the cluster {:?} from the bucket: {keys} keys, last write {age}",
-        node.0.config.cluster_id
+        node.components.config.cluster_id
     );
 }
 

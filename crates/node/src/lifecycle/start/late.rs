@@ -41,7 +41,7 @@ impl LateRegistration {
             // An unreachable live cluster that has this node's name or the prefix may yet stop or become reachable.
             let has_remote_owner = problem.refusal().is_some_and(Refusal::has_remote_owner);
             if !has_remote_owner {
-                return self.node.0.driver.halt(problem.to_string());
+                return self.node.components.driver.halt(problem.to_string());
             }
 
             tracing::warn!(event = "prefix_in_use", %problem, "this node uploads nothing, and will try again");
@@ -52,7 +52,7 @@ impl LateRegistration {
     /// Makes the checks of a start for a node that already runs from its disk. Succeeds once the node has registered or
     /// ended.
     async fn attempt(&self) -> Result<(), StartFailure> {
-        let Components { registry, log_thread, local, cache, .. } = &*self.node.0;
+        let Components { registry, log_thread, local, cache, .. } = &*self.node.components;
         let settings = &self.settings;
         let cache = cache.current().map(|file| file.cache);
         let cache = cache.as_ref();
@@ -81,7 +81,7 @@ impl LateRegistration {
     /// Gathers the facts and follows their plan. A failed step becomes a fact for the next plan. Succeeds once the
     /// running node has registered or ended, and fails if it stays unregistered.
     async fn follow_plan(&self, checks: &StartChecks<'_>) -> Result<(), StartFailure> {
-        let driver = &self.node.0.driver;
+        let driver = &self.node.components.driver;
         let store = checks.store;
 
         let view = BucketView::read(store).await?;
@@ -118,7 +118,7 @@ impl LateRegistration {
 
     /// Writes the registration, and lets the running node use the bucket.
     async fn register(&self, checks: &StartChecks<'_>, view: &BucketView) -> Result<(), StartFailure> {
-        let Components { registry, driver, .. } = &*self.node.0;
+        let Components { registry, driver, .. } = &*self.node.components;
 
         // The cluster's identity has been checked by now, so the keyring in use never loads another cluster's key.
         encryption::admit(&registry.store.keyring, view.manifest.as_ref()).await?;
@@ -139,12 +139,12 @@ impl LateRegistration {
 #[async_trait]
 impl LocalWrites for Node {
     async fn record_identity(&mut self, uid: ClusterIdentity) -> Result<(), StartError> {
-        self.0.log_thread.with(move |db| ClusterBinding::record(db, uid)).await?
+        self.components.log_thread.with(move |db| ClusterBinding::record(db, uid)).await?
     }
 
     async fn count_start(&mut self) -> Result<u64, StartError> {
-        let boot = self.0.log_thread.with(localdb::Writer::count_start).await??;
-        self.0.registry.boot.store(boot, Ordering::Release);
+        let boot = self.components.log_thread.with(localdb::Writer::count_start).await??;
+        self.components.registry.boot.store(boot, Ordering::Release);
         Ok(boot)
     }
 }

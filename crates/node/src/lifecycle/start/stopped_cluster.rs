@@ -24,7 +24,7 @@ const POLLS_BEFORE_REPORT: u32 = 6;
 /// Runs on a node that started without the bucket, until it has registered. The last Primary of a gracefully stopped
 /// cluster resumes the cluster once every member agrees (R21). While there is no Primary, every node logs what an
 /// operator can do.
-pub(super) async fn run(Node(node): Node, settings: NodeSettings) {
+pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings) {
     let Some(manifest) = node.registry.manifest() else { return };
     let elects_through_bucket = node.registry.store.authority() == Authority::Bucket;
     if elects_through_bucket {

@@ -48,7 +48,8 @@ impl Machine {
 
     /// Runs the node until it holds the only vote and an uploaded entry, and then ends it as a crash would.
     async fn run(&self) -> Incarnation {
-        self.run_until(|node| node.0.local.uploaded().last_index >= node.0.state.applied_index()).await
+        self.run_until(|node| node.components.local.uploaded().last_index >= node.components.state.applied_index())
+            .await
     }
 
     async fn run_until(&self, is_done: impl Fn(&Node) -> bool) -> Incarnation {
@@ -61,7 +62,7 @@ impl Machine {
         eventually("the cache", || is_cached() && is_done(&node)).await;
         node.finish().await;
         node.release();
-        node.0.registry.me.incarnation
+        node.components.registry.me.incarnation
     }
 
     /// Replaces the data directory with a copy of `from`, or with none.
@@ -118,7 +119,7 @@ async fn a_stopped_cluster_starts_on_its_disk_after_the_registrations_expire() {
     node.serving().await.expect("serves");
     node.close(async {}).await.expect("stops");
     node.release();
-    assert_eq!(node.0.registry.store.voters(), []);
+    assert_eq!(node.components.registry.store.voters(), []);
     machine.store().delete_registrations(std::slice::from_ref(&node.config().node_id)).await.expect("deleted");
     assert_eq!(machine.run().await, database);
     assert!(!machine.has_quarantined());
@@ -161,9 +162,12 @@ async fn a_running_voter_takes_its_name_back_unless_a_copy_of_it_has_run() {
     for copy_has_run in [false, true] {
         let machine = Machine::new().await;
         let node = alone(machine.directory.path(), |config| config.copies_min = 1).await;
-        eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+        eventually("a voter", || {
+            node.components.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())
+        })
+        .await;
         let store = machine.store();
-        let me = &node.0.registry.me;
+        let me = &node.components.registry.me;
         let (own, version) = store.registration(&me.node_id).await.expect("read").expect("registered");
         let mut other = Registration { incarnation: Incarnation(me.incarnation.0 ^ 1), ..own.clone() };
         other.set_replaced(&Registration { boot: own.boot + u64::from(copy_has_run), ..own }, &[]);
@@ -174,7 +178,7 @@ async fn a_running_voter_takes_its_name_back_unless_a_copy_of_it_has_run() {
                 return true;
             }
             // Makes the engine read the registrations.
-            node.0.driver.peer_up(NodeId::new("unknown").expect("a name"));
+            node.components.driver.peer_up(NodeId::new("unknown").expect("a name"));
             false
         })
         .await;
@@ -350,10 +354,10 @@ async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
     other.settings.config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
     other.register().await.expect("it registers");
     // Makes the engine read the registrations.
-    node.0.driver.peer_up(name.clone());
-    eventually("the listing", || node.0.registry.members().get(&name).is_some()).await;
+    node.components.driver.peer_up(name.clone());
+    eventually("the listing", || node.components.registry.members().get(&name).is_some()).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     handler::listen(&node, PeerEndpoint { listeners: listener.into(), tls: None }).expect("listens");
-    assert!(node.0.peers.get().is_some_and(|peers| peers.peer(&name).is_some()));
+    assert!(node.components.peers.get().is_some_and(|peers| peers.peer(&name).is_some()));
     node.finish().await;
 }

@@ -86,12 +86,12 @@ impl Node {
         let is_alone = opened.registrations.iter().all(|node| node.stopped || node.node_id == settings.config.node_id);
         let must_switch_elections_to_voters = first_elections::check(&opened);
 
-        let node = Self(Arc::new(assemble(opened)?));
+        let node = Self { components: Arc::new(assemble(opened)?) };
         if let Some(listen) = peers {
             handler::listen(&node, listen)?;
         }
 
-        let Components { host, registry, object_log, peers, driver, .. } = &*node.0;
+        let Components { host, registry, object_log, peers, driver, .. } = &*node.components;
         tracing::info!(
             event = "node_started",
             node = %registry.me.node_id,
@@ -106,7 +106,7 @@ impl Node {
         if has_encryption_keys {
             host.spawn_until_stop("conversion", node.clone().convert_when_possible());
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
-            host.spawn_until_stop("wrapping key check", node.0.bucket_checker.clone().check_keys_repeatedly());
+            host.spawn_until_stop("wrapping key check", node.components.bucket_checker.clone().check_keys_repeatedly());
         }
         if settings.clears_nospace {
             host.spawn_until_stop("clearing NOSPACE", nospace::clear_repeatedly(node.clone()));
@@ -144,11 +144,11 @@ impl Node {
 
         // This task holds a handle, so that the node keeps serving its peers if the caller drops its own.
         let running = node.clone();
-        node.0.host.spawn("node", async move {
+        node.components.host.spawn("node", async move {
             let ended = running.ended().await;
             // A panic ends the host without passing through the driver, which must still fail the waiting requests.
-            if running.0.host.has_panicked() {
-                running.0.driver.end(Unavailable::Stopped, ended);
+            if running.components.host.has_panicked() {
+                running.components.driver.end(Unavailable::Stopped, ended);
             }
         });
         Ok(node)
@@ -297,7 +297,7 @@ fn boot_engine(opened: &Opened, me: &ProcessId) -> Result<Engine, StartError> {
 
 /// Starts the background tasks that every node runs.
 fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
-    let node = &*handle.0;
+    let node = &*handle.components;
     let Components { config, host, metrics, local, registry, peers, state, log_thread, driver, proposer, .. } = node;
     let integrity = node.integrity.clone();
     let checker = node.bucket_checker.clone();
@@ -349,7 +349,7 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
 }
 
 /// Runs the Primary's background work during each of this node's terms.
-async fn run_terms(Node(node): Node) {
+async fn run_terms(Node { components: node }: Node) {
     let Components { registry, driver, proposer, leases, bucket_checker, .. } = &*node;
     loop {
         let primary = driver.role().wait_primary().await;

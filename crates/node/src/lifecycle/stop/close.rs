@@ -22,25 +22,25 @@ impl Node {
     pub async fn needs_closing(&self) {
         tokio::select! {
             biased;
-            () = self.0.host.wait_ended() => {}
+            () = self.components.host.wait_ended() => {}
             () = self.damaged() => {}
         }
     }
 
     /// Whether the node has ended with an error or needs a rebuild, so that its state cannot be trusted.
     pub fn has_failed(&self) -> bool {
-        let ended_abnormally = self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped));
+        let ended_abnormally = self.components.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped));
         ended_abnormally || self.damage().is_some()
     }
 
     /// Whether the node is reading the object log or building its state from it.
     pub fn is_loading(&self) -> bool {
-        self.0.driver.is_loading() || self.0.state.is_building()
+        self.components.driver.is_loading() || self.components.state.is_building()
     }
 
     /// Whether the node has ended, for any reason.
     pub fn has_ended(&self) -> bool {
-        self.0.host.is_ended()
+        self.components.host.is_ended()
     }
 
     /// Closes the node, gracefully if it is healthy. `stop_serving` must turn clients away and wait for their requests; it is
@@ -53,7 +53,7 @@ impl Node {
             return Ok(Exit::Restart);
         }
 
-        Ok(match self.0.host.ended() {
+        Ok(match self.components.host.ended() {
             None => self.stop_gracefully(stop_serving).await,
             Some(Ended::Stopped) => Exit::Stopped,
             Some(Ended::Rebuild(why)) => {
@@ -102,8 +102,8 @@ impl Node {
         }
 
         // A node without peers may be cut off from voters whose writes the bucket lacks, so only the manifest can tell.
-        let manifest = self.0.driver.status().manifest;
-        let was_last = manifest.is_some_and(|manifest| manifest.is_left_to_bucket_by(&self.0.config.node_id));
+        let manifest = self.components.driver.status().manifest;
+        let was_last = manifest.is_some_and(|manifest| manifest.is_left_to_bucket_by(&self.components.config.node_id));
         let what = if was_last { "object storage has everything" } else { "the cluster no longer needs this node" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
@@ -113,7 +113,7 @@ impl Node {
         if self.is_bucket_in_data_dir() {
             Some("the store is inside it")
         } else {
-            self.0.driver.stops_as_voter().then_some("this node keeps its vote")
+            self.components.driver.stops_as_voter().then_some("this node keeps its vote")
         }
     }
 
@@ -145,13 +145,13 @@ impl Node {
     /// Ends the node, and releases its data directory once the log thread has closed the database. That needs no
     /// runtime, and never happens while the disk is stalled. The returned future completes when it has.
     pub fn abandon(&self) -> impl Future<Output = ()> + use<> {
-        self.0.driver.end(Unavailable::Stopped, Ended::Stopped);
+        self.components.driver.end(Unavailable::Stopped, Ended::Stopped);
 
         let node = self.clone();
         let (done, released) = tokio::sync::oneshot::channel::<()>();
         // Without a thread the directory stays locked, which is safe.
         let _ = netsy_runtime::spawn_thread("netsy-release", async move {
-            drop(node.0.log_thread.stop().await);
+            drop(node.components.log_thread.stop().await);
             node.release();
             drop(done);
         });
@@ -160,13 +160,13 @@ impl Node {
 
     /// Releases the data directory and the node's memory, as the end of a process does. The log thread must have ended.
     pub fn release(&self) {
-        self.0.forwarded.write().take();
-        self.0.local.readers.close();
+        self.components.forwarded.write().take();
+        self.components.local.readers.close();
     }
 
     /// The engine's view of the cluster.
     #[cfg(feature = "simulation")]
     pub fn engine_status(&self) -> netsy_protocol::status::Status {
-        self.0.driver.status()
+        self.components.driver.status()
     }
 }

@@ -23,7 +23,7 @@ impl Node {
     /// uploads everything to object storage. The node keeps following and serves requests during and after the drain.
     /// Returns once the cluster no longer needs it. The error describes what is unfinished.
     pub async fn drain(&self) -> Result<(), StopError> {
-        let node = &self.0;
+        let node = &self.components;
         let had_peers = self.has_connected_peers();
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
         self.leave().await?;
@@ -51,7 +51,7 @@ impl Node {
 
     /// Returns once this node cannot reach the bucket. A stop does not wait for the end of an outage.
     async fn wait_for_outage(&self) {
-        while !self.0.driver.lacks_bucket() {
+        while !self.components.driver.lacks_bucket() {
             tokio::time::sleep(OUTAGE_POLL_INTERVAL).await;
         }
     }
@@ -59,7 +59,7 @@ impl Node {
     /// Marks the node's registration as stopped. Call it after [`drain`](Self::drain), once no request is in flight.
     /// The error describes what is unfinished.
     pub async fn depart(&self) -> Result<(), StopError> {
-        let Components { host, driver, .. } = &*self.0;
+        let Components { host, driver, .. } = &*self.components;
         if host.is_ended() || !driver.has_left() {
             // The node has ended, or could not leave the cluster. `drain` has already reported any failure.
             return Ok(());
@@ -78,7 +78,7 @@ impl Node {
         }
 
         // The cluster may be moving because this store is dead.
-        if let Ok(Err(error)) = tokio::time::timeout(MARK_TIMEOUT, moves::mark_stop(&self.0)).await {
+        if let Ok(Err(error)) = tokio::time::timeout(MARK_TIMEOUT, moves::mark_stop(&self.components)).await {
             tracing::debug!(%error, "could not record the pending move in the bucket");
         }
         departed
@@ -87,10 +87,10 @@ impl Node {
     /// Lets a restore see whether the bucket has all of this voter's entries. The registration is not marked as stopped, or
     /// the Primary would take the vote.
     async fn record_log_end(&self) -> Result<(), StartError> {
-        let Registry { me, store, .. } = &*self.0.registry;
+        let Registry { me, store, .. } = &*self.components.registry;
         let Some((mut own, version)) = store.registration(&me.node_id).await? else { return Ok(()) };
         if own.names_process(me.incarnation, me.session) {
-            own.set_log_end_at_stop(self.0.driver.status().end);
+            own.set_log_end_at_stop(self.components.driver.status().end);
             store.swap_registration(Some(&version), &own).await?;
         }
         Ok(())
@@ -98,7 +98,7 @@ impl Node {
 
     /// Stops the node immediately, even if work is unfinished.
     pub async fn finish(&self) {
-        let node = &self.0;
+        let node = &self.components;
         node.driver.end(Unavailable::Stopped, Ended::Stopped);
         if let Some(peers) = node.peers.get() {
             peers.stop("stopping").await;
@@ -141,9 +141,9 @@ impl Node {
     /// Quarantines the local database, so that the node can start with a new one. Call it after
     /// [`finish`](Self::finish).
     pub async fn quarantine(&self) -> Result<(), StartError> {
-        let readers = self.0.local.readers.clone();
+        let readers = self.components.local.readers.clone();
         blocking(move || readers.close()).await?;
-        quarantine_database(&self.0.config, self.0.registry.me.incarnation).await?;
+        quarantine_database(&self.components.config, self.components.registry.me.incarnation).await?;
         QUARANTINED.given_up.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -151,7 +151,7 @@ impl Node {
     /// Whether client requests should stop waiting for a Primary if none is known: this is the last node and it is
     /// stopping, the last node has already stopped, or this node has ended and cannot learn of a new Primary.
     pub fn is_over(&self) -> bool {
-        let node = &self.0;
+        let node = &self.components;
 
         // A node that has left is still Primary only if nobody could take over. The last node empties the voters as it
         // stops.
@@ -167,12 +167,12 @@ impl Node {
 
     /// Whether any peer is connected.
     pub fn has_connected_peers(&self) -> bool {
-        self.0.peers.any_connected()
+        self.components.peers.any_connected()
     }
 
     /// Waits until the cluster no longer needs this node. The error describes what is unfinished.
     async fn leave(&self) -> Result<(), StopError> {
-        let Components { config, host, driver, bucket_checker, .. } = &*self.0;
+        let Components { config, host, driver, bucket_checker, .. } = &*self.components;
 
         // After a failure, acknowledged writes may be only on this node's disk, so the stop is incomplete.
         let outcome_of_end = || host.failure().map(StopError::Failed).map_or(Ok(()), Err);
@@ -217,10 +217,10 @@ mod tests {
     async fn a_stop_is_incomplete_if_the_node_fails_meanwhile() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
-        let guard = node.0.driver.pause_commands().await;
+        let guard = node.components.driver.pause_commands().await;
         let mut drained = Box::pin(node.drain());
         assert!(futures::poll!(&mut drained).is_pending());
-        node.0.driver.halt("a disk that fails".into());
+        node.components.driver.halt("a disk that fails".into());
         let failed =
             |drained: Result<(), StopError>| drained.is_err_and(|why| why.to_string().contains("a disk that fails"));
         assert!(failed(drained.await), "the bucket may lack what was acknowledged");
@@ -234,7 +234,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         assert!(!node.is_over());
-        node.0.driver.end(Unavailable::LeaderChanged, Ended::Rebuild("a test".into()));
+        node.components.driver.end(Unavailable::LeaderChanged, Ended::Rebuild("a test".into()));
         assert!(node.is_over());
         node.finish().await;
     }
@@ -246,9 +246,9 @@ mod tests {
         let first = alone(directory.path(), |_| ()).await;
         first.finish().await;
         first.quarantine().await.expect("nobody uses it any more");
-        assert!(first.0.local.readers.in_use_bytes().is_err(), "it is not read either");
+        assert!(first.components.local.readers.in_use_bytes().is_err(), "it is not read either");
         let second = alone(directory.path(), |_| ()).await;
-        assert_ne!(first.0.registry.me.incarnation, second.0.registry.me.incarnation);
+        assert_ne!(first.components.registry.me.incarnation, second.components.registry.me.incarnation);
         second.finish().await;
     }
 
@@ -259,18 +259,20 @@ mod tests {
         first.finish().await;
         first.quarantine().await.expect("quarantined");
         let data = directory.path().join("node");
-        let aside = data.join(format!("set-aside-{}", first.0.registry.me.incarnation));
+        let aside = data.join(format!("set-aside-{}", first.components.registry.me.incarnation));
         for file in std::fs::read_dir(&aside).expect("the folder") {
             let file = file.expect("a file");
             std::fs::copy(file.path(), data.join(file.file_name())).expect("a copy");
         }
         let kept = std::fs::read(aside.join("db.sqlite3")).expect("the first database");
         let restored = alone(directory.path(), |_| ()).await;
-        assert_eq!(first.0.registry.me.incarnation, restored.0.registry.me.incarnation);
+        assert_eq!(first.components.registry.me.incarnation, restored.components.registry.me.incarnation);
         restored.finish().await;
         restored.quarantine().await.expect("also quarantined");
         assert!(std::fs::read(aside.join("db.sqlite3")).expect("the first database") == kept, "it was replaced");
-        assert!(data.join(format!("set-aside-{}-2", first.0.registry.me.incarnation)).join("db.sqlite3").exists());
+        assert!(
+            data.join(format!("set-aside-{}-2", first.components.registry.me.incarnation)).join("db.sqlite3").exists()
+        );
     }
 
     /// A process that rebuilds its database starts another node, and must not keep the first one's index.
@@ -286,10 +288,10 @@ mod tests {
 
         let directory = tempfile::tempdir().expect("a directory");
         let node = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
-        let handle = Arc::downgrade(&node.0);
-        let state = Arc::downgrade(&node.0.state);
+        let handle = Arc::downgrade(&node.components);
+        let state = Arc::downgrade(&node.components.state);
         drop(node);
-        let node = Node(handle.upgrade().expect("it runs without a handle"));
+        let node = Node { components: handle.upgrade().expect("it runs without a handle") };
         node.set_forwarded(Arc::new(Server(node.clone())));
         node.finish().await;
         drop(node);
