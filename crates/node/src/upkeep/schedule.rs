@@ -57,20 +57,42 @@ impl Errors {
     }
 }
 
+/// What one round leaves for the next.
+struct Rounds {
+    /// `None` until this node has looked it up.
+    last_snapshot: Option<Last>,
+    merge_policy: MergePolicy,
+    /// The end of the object log at the last merge.
+    merged_to: ChunkSeq,
+    history: History,
+}
+
+/// The state of garbage collection.
+struct History {
+    collector: GarbageCollector,
+    /// The collector knows the bucket's history up to the last snapshot.
+    is_known: bool,
+    collected_at: Instant,
+    /// When the limit on the history's size last caused a warning.
+    warned_at: Option<Instant>,
+}
+
+/// What the steps of a round have found. A failed step must not block the others, or one damaged object would make the
+/// bucket grow forever.
+struct Round {
+    is_gc_due: bool,
+    first_error: Option<TaskError>,
+}
+
+impl Round {
+    fn record(&mut self, step: Result<(), TaskError>) {
+        self.first_error = self.first_error.take().or(step.err());
+    }
+}
+
 impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
-        let usual = MergePolicy::default();
-        let policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
-        let ages = ages_file::load(&self.config.data_dir).await;
-        let mut cleaner =
-            GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max).with_ages(ages);
-        self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
-
-        let mut knows_history = false;
-        let mut history_warned = None;
-        let mut last: Option<Last> = None;
-        let mut merged_to = ChunkSeq(0);
-        let mut last_gc = Instant::now();
+        let mut rounds = self.begin_rounds().await;
         let mut pause = TICK;
         let mut failures = 0;
         loop {
@@ -79,104 +101,20 @@ impl Snapshotter {
                 () = host.stopping() => return,
                 tick = hold::round("snapshots", tokio::time::sleep(pause)) => tick.is_none(),
             };
-            if is_stepped_by_test && let Some(last) = &mut last {
+            if is_stepped_by_test && let Some(last) = &mut rounds.last_snapshot {
                 // A step also ends the rest after the last snapshot, whose length depends on the machine's speed.
                 last.next = Instant::now();
             }
             pause = TICK;
 
             if !self.driver.makes_snapshots() {
-                // Another node writes the snapshots. Look up its newest one before this node resumes.
-                last = None;
-                knows_history = false;
-                *self.metrics.history_bytes.lock() = None;
-                *self.metrics.newest_snapshot.lock() = None;
-                self.errors.clear();
+                self.forget_snapshots(&mut rounds);
                 continue;
             }
 
-            let work = async {
-                let last = match &mut last {
-                    Some(last) => last,
-                    none => {
-                        let newest = self.newest().await?;
-                        if self.leaves_first_snapshot_to_primary(&newest) {
-                            return Ok(());
-                        }
-                        none.insert(newest)
-                    }
-                };
-                let tail = self.local.uploaded();
-                let mut gc_due = last_gc.elapsed() >= GC_INTERVAL;
-
-                // A failed step must not block the others, or one damaged object would make the bucket grow forever.
-                let mut first_error = None;
-                if !knows_history {
-                    match self.adopt_history(&mut cleaner, last).await {
-                        Ok(is_due) => {
-                            knows_history = true;
-                            gc_due |= is_due;
-                        }
-                        Err(reason) => first_error = Some(reason),
-                    }
-                }
-
-                if self.due(last, &tail) {
-                    let began = Instant::now();
-                    let written = self.snapshot(last).await;
-                    self.metrics.snapshot_times.ended(began, &written);
-                    match written {
-                        Ok(Some(new)) => {
-                            *last = new;
-                            gc_due = true;
-                        }
-                        Ok(None) => {
-                            *last = self.newest().await?;
-                            knows_history = false;
-                        }
-                        Err(reason) => first_error = Some(reason),
-                    }
-                }
-
-                if tail.seq.0.saturating_sub(merged_to.0) > policy.run_chunks_min as u64 {
-                    failpoint::hit("segment.before-fold");
-                    let (segments, failed) = match merge_all(&self.object_log, &policy).await {
-                        Ok(segments) => (segments, None),
-                        Err(partial) => (partial.merged, Some(partial.error)),
-                    };
-                    // Advance even if some chunks failed to merge. They are retried once enough new chunks have
-                    // accumulated.
-                    merged_to = tail.seq;
-                    let merged = failed.map(TaskError::in_step("merging chunks")).map_or(Ok(()), Err);
-                    self.errors.merge.record(&merged);
-                    first_error = first_error.or(merged.err());
-                    if !segments.is_empty() {
-                        failpoint::hit("segment.created");
-                        self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
-                        gc_due = true;
-                    }
-                }
-
-                if gc_due {
-                    let began = Instant::now();
-                    let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
-                    self.metrics.garbage_collections.ended(began, &done);
-                    self.errors.garbage_collection.record(&done);
-                    match done {
-                        Ok(()) => {
-                            last_gc = Instant::now();
-                            first_error =
-                                first_error.or(self.report_history(&mut cleaner, &mut history_warned).await.err());
-                        }
-                        Err(reason) => first_error = first_error.or(Some(reason)),
-                    }
-                }
-                first_error.map_or(Ok(()), Err)
-            };
-
             let size = self.metrics.db_bytes.load(Ordering::Relaxed);
             let limit = ROUND_TIMEOUT + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
-            let done = tokio::time::timeout(limit, work).await;
+            let done = tokio::time::timeout(limit, self.run_round(&mut rounds)).await;
             let timed_out = done.is_err();
             let done = done.unwrap_or(Err(TaskError::TimedOut(limit)));
             self.errors.round.record(&done);
@@ -198,6 +136,117 @@ impl Snapshotter {
                 self.delegate_snapshots();
             }
         }
+    }
+
+    async fn begin_rounds(&self) -> Rounds {
+        let usual = MergePolicy::default();
+        let merge_policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
+
+        let ages = ages_file::load(&self.config.data_dir).await;
+        let collector =
+            GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max).with_ages(ages);
+        self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
+
+        let history = History { collector, is_known: false, collected_at: Instant::now(), warned_at: None };
+        Rounds { last_snapshot: None, merge_policy, merged_to: ChunkSeq(0), history }
+    }
+
+    /// Another node writes the snapshots, so this node must look up the newest one before it resumes.
+    fn forget_snapshots(&self, rounds: &mut Rounds) {
+        rounds.last_snapshot = None;
+        rounds.history.is_known = false;
+        *self.metrics.history_bytes.lock() = None;
+        *self.metrics.newest_snapshot.lock() = None;
+        self.errors.clear();
+    }
+
+    /// Writes a snapshot, merges chunks and collects garbage, each only if it is due.
+    async fn run_round(&self, rounds: &mut Rounds) -> Result<(), TaskError> {
+        let Rounds { last_snapshot, merge_policy, merged_to, history } = rounds;
+        let last = match last_snapshot {
+            Some(last) => last,
+            unknown => {
+                let newest = self.newest().await?;
+                if self.leaves_first_snapshot_to_primary(&newest) {
+                    return Ok(());
+                }
+                unknown.insert(newest)
+            }
+        };
+        let tail = self.local.uploaded();
+        let mut round = Round { is_gc_due: history.collected_at.elapsed() >= GC_INTERVAL, first_error: None };
+
+        if !history.is_known {
+            self.history_step(history, last, &mut round).await;
+        }
+        if self.due(last, &tail) {
+            self.snapshot_step(history, last, &mut round).await?;
+        }
+        if tail.seq.0.saturating_sub(merged_to.0) > merge_policy.run_chunks_min as u64 {
+            self.merge_step(merge_policy, &mut round).await;
+            // Chunks that failed to merge are retried only once enough new ones have accumulated.
+            *merged_to = tail.seq;
+        }
+        if round.is_gc_due {
+            round.record(self.gc_step(history, last).await);
+        }
+        round.first_error.map_or(Ok(()), Err)
+    }
+
+    async fn history_step(&self, history: &mut History, last: &mut Last, round: &mut Round) {
+        match self.adopt_history(&mut history.collector, last).await {
+            Ok(is_gc_due) => {
+                history.is_known = true;
+                round.is_gc_due |= is_gc_due;
+            }
+            Err(reason) => round.first_error = Some(reason),
+        }
+    }
+
+    /// Fails only if the newest snapshot is no longer known, which ends the round.
+    async fn snapshot_step(&self, history: &mut History, last: &mut Last, round: &mut Round) -> Result<(), TaskError> {
+        let began = Instant::now();
+        let written = self.snapshot(last).await;
+        self.metrics.snapshot_times.ended(began, &written);
+        match written {
+            Ok(Some(new)) => {
+                *last = new;
+                round.is_gc_due = true;
+            }
+            Ok(None) => {
+                *last = self.newest().await?;
+                history.is_known = false;
+            }
+            Err(reason) => round.first_error = Some(reason),
+        }
+        Ok(())
+    }
+
+    async fn merge_step(&self, policy: &MergePolicy, round: &mut Round) {
+        failpoint::hit("segment.before-fold");
+        let (segments, merged) = match merge_all(&self.object_log, policy).await {
+            Ok(segments) => (segments, Ok(())),
+            Err(partial) => (partial.merged, Err(TaskError::in_step("merging chunks")(partial.error))),
+        };
+        self.errors.merge.record(&merged);
+        round.record(merged);
+
+        if !segments.is_empty() {
+            failpoint::hit("segment.created");
+            self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
+            round.is_gc_due = true;
+        }
+    }
+
+    async fn gc_step(&self, history: &mut History, last: &Last) -> Result<(), TaskError> {
+        let began = Instant::now();
+        let done = self.collect_garbage(&mut history.collector, last.checked.as_ref()).await;
+        self.metrics.garbage_collections.ended(began, &done);
+        self.errors.garbage_collection.record(&done);
+        done?;
+
+        history.collected_at = Instant::now();
+        self.report_history(&mut history.collector, &mut history.warned_at).await
     }
 
     /// R31: the Primary's check writes the first snapshot of a move's destination, at a chunk that it has uploaded there. The
