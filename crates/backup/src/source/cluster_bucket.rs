@@ -78,14 +78,20 @@ pub(super) async fn last_state(timeline: &Timeline) -> Result<LaterState> {
 /// The point does not matter: a cluster that encrypts protects its past too.
 pub(super) async fn encryption(timeline: &Timeline) -> Result<Encryption> {
     let bucket = &**timeline.log.bucket();
-    let stored_keys = KeyObject::list(bucket).await?;
-    // A follower copies a new data key only with the first object that needs it.
-    let recorded = timeline.claims.data_key.filter(|key| stored_keys.contains(key));
     let current = match timeline.claims.encryption {
         Some(state) => Some(state.key),
-        None if stored_keys.is_empty() => return Ok(Encryption::Plaintext),
-        None if recorded.is_some() => recorded,
-        None => unless_unreadable(key_of_newest_object(timeline).await)?.flatten(),
+        None => {
+            let stored_keys = KeyObject::list(bucket).await?;
+            if stored_keys.is_empty() {
+                return Ok(Encryption::Plaintext);
+            }
+
+            // A follower copies a new data key only with the first object that needs it.
+            match timeline.claims.data_key.filter(|key| stored_keys.contains(key)) {
+                Some(recorded) => Some(recorded),
+                None => unless_unreadable(key_of_newest_object(timeline).await)?.flatten(),
+            }
+        }
     };
 
     let Some(current) = current else { return Ok(Encryption::By(vec![])) };
