@@ -183,14 +183,14 @@ impl Service {
             Box::pin(self.await_first_catch_up(cx.deadline)).await?;
         }
 
-        let generation = self.node.auth_generation();
-        let reads = request.reads_data();
+        let auth_generation_before = self.node.auth_generation();
+        let reads_data = request.reads_data();
         let access = self.checks_access().then(|| Access::of(&request));
         if let Some(access) = &access {
             self.authorize(cx, access).await?;
         }
 
-        let copies = self.node.migration_copies();
+        let migration_copies_before = self.node.migration_copies();
         if self.node.is_migrating()
             && let Some(response) = migration::proxy::intercept(self, cx, &request).await?
         {
@@ -205,8 +205,9 @@ impl Service {
             other => self.execute_other_boxed(cx, other).await,
         }?;
 
-        if reads && self.node.auth_generation() != generation {
-            self.check_not_copied(copies)?;
+        // A read may have seen a later state than the one that authorized it.
+        if reads_data && self.node.auth_generation() != auth_generation_before {
+            self.check_not_copied(migration_copies_before)?;
             self.reauthorize(cx, access.as_ref())?;
         }
         Ok(response)

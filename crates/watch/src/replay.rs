@@ -340,6 +340,14 @@ fn recent_from(state: &State, from: Revision, bytes_max: usize) -> Vec<Arc<Commi
     some
 }
 
+/// A target's latest match.
+#[derive(Clone, Copy)]
+struct LastHit {
+    revision: Revision,
+    /// Among the [`Hits`] of that revision.
+    index: usize,
+}
+
 /// Matches events to targets. Lowers `through` if the deliveries reach the round's limit.
 fn find_matches(
     targets: &[Target],
@@ -354,24 +362,25 @@ fn find_matches(
 
     let mut matched = Vec::new();
     let mut deliveries = 0;
-    // For each target, the revision of its last match and that match's index in `hits`.
-    let mut places: Vec<(Revision, usize)> = vec![(Revision(0), 0); targets.len()];
+    let mut last_hits = vec![LastHit { revision: Revision(0), index: 0 }; targets.len()];
     for committed in revisions {
         let revision = committed.revision;
         let mut hits = Hits::new();
-        for (place, event) in committed.events.iter().enumerate() {
-            matcher.for_each_match(&event.kv.key, |i| {
-                let target = &targets[i as usize];
+        for (event_index, event) in (0..).zip(&committed.events) {
+            matcher.for_each_match(&event.kv.key, |target_index| {
+                let target = &targets[target_index as usize];
                 if revision < target.next || !target.wanted.kind(event.kind) {
                     return;
                 }
-                let (of, hit) = &mut places[i as usize];
-                if *of == revision {
-                    hits[*hit].1.push(place as u32);
+
+                // A target gets one delivery for all its events of a revision.
+                let last_hit = &mut last_hits[target_index as usize];
+                if last_hit.revision == revision {
+                    let (_, selection) = &mut hits[last_hit.index];
+                    selection.push(event_index);
                 } else {
-                    *of = revision;
-                    *hit = hits.len();
-                    hits.push((i, Selection::one(place as u32)));
+                    *last_hit = LastHit { revision, index: hits.len() };
+                    hits.push((target_index, Selection::one(event_index)));
                 }
             });
         }

@@ -74,40 +74,48 @@ fn credential_files(variables: Variables) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Chooses who finds the credentials: the AWS SDK for a profile and for its default chain, and otherwise `object_store`.
 async fn from_chain(variables: Variables, builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
-    let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
+    let bucket_region = builder.get_config_value(&AmazonS3ConfigKey::Region);
     if variables.get("AWS_ACCESS_KEY_ID").is_none()
         && let Some(why) = profile(variables)
     {
         // Roles are assumed in the profile's region, which need not be the bucket's.
-        let own = variables
-            .get("AWS_REGION")
-            .or_else(|| variables.get("AWS_DEFAULT_REGION"))
-            .or(profile_region(variables).await);
-        return sdk_chain(variables, &why, own.or(region), wire).await;
+        let region = region_variable(variables).or(profile_region(variables).await).or(bucket_region);
+        return sdk_chain(variables, &why, region, wire).await;
     }
 
-    let region = region.unwrap_or_else(|| DEFAULT_REGION.into());
-    if variables == Variables::Target {
-        // The SDK's default chain would find the source's keys.
-        if !variables_select_source(variables)
-            && (metadata_disabled(variables) || metadata_disabled(Variables::Standard))
-        {
-            let why = format!("the target has no credentials: set {}", variables.name("AWS_ACCESS_KEY_ID"));
-            return Err(BucketError::refused("open", "", why));
+    let bucket_region = bucket_region.unwrap_or_else(|| DEFAULT_REGION.into());
+    if !variables_select_source(variables) {
+        match variables {
+            // The SDK's default chain would find the source's keys, which leaves only the machine's metadata service.
+            Variables::Target if metadata_disabled(variables) || metadata_disabled(Variables::Standard) => {
+                let why = format!("the target has no credentials: set {}", variables.name("AWS_ACCESS_KEY_ID"));
+                return Err(BucketError::refused("open", "", why));
+            }
+            Variables::Standard if cfg!(feature = "aws-profile") || metadata_disabled(variables) => {
+                let why = "without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies";
+                return sdk_chain(variables, why, Some(bucket_region), wire).await;
+            }
+            Variables::Target | Variables::Standard => {}
         }
-    } else if !variables_select_source(variables) && (cfg!(feature = "aws-profile") || metadata_disabled(variables)) {
-        return sdk_chain(
-            variables,
-            "without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies",
-            Some(region),
-            wire,
-        )
-        .await;
     }
+    object_store_chain(variables, builder, bucket_region, wire).await
+}
 
+fn region_variable(variables: Variables) -> Option<String> {
+    variables.get("AWS_REGION").or_else(|| variables.get("AWS_DEFAULT_REGION"))
+}
+
+/// The credentials of the source that the variables select, or else of the machine's metadata service.
+async fn object_store_chain(
+    variables: Variables,
+    builder: &AmazonS3Builder,
+    bucket_region: String,
+    wire: &Wire,
+) -> Result<Found> {
     // A private network has an endpoint only for the STS of its own region, which need not be the bucket's.
-    let region = variables.get("AWS_REGION").or_else(|| variables.get("AWS_DEFAULT_REGION")).unwrap_or(region);
+    let region = region_variable(variables).unwrap_or(bucket_region);
     let sts = variables
         .get("AWS_ENDPOINT_URL_STS")
         .unwrap_or_else(|| format!("https://sts.{region}.{}", dns_suffix(&region)));

@@ -371,35 +371,46 @@ impl Loss {
 /// A key or prefix that selects the lost keys; `None` without any. As a scope, the key of a container also selects all
 /// its objects.
 fn scope_of(counted: &[&Loss], subject: &Subject) -> Option<Scope> {
-    // A claim selects its volume, and whatever else is outside the subject follows its cause too.
-    let layout = &subject.layout;
-    let follows_claim = |loss: &Loss| loss.cause.is_some() && layout.resource(&loss.key) == VOLUMES;
-    let follows_cause = |loss: &Loss| follows_claim(loss) || !subject.covers(&loss.key);
-    let mut keys: Vec<&[u8]> = counted.iter().filter(|loss| !follows_cause(loss)).map(|loss| &loss.key[..]).collect();
-    if keys.is_empty() {
-        keys = counted.iter().map(|loss| &loss.key[..]).collect();
-    }
-
+    let keys = keys_to_select(counted, subject);
     let first = *keys.first()?;
     if keys.iter().all(|key| *key == first) {
         return Some(Scope::Key(first.to_vec()));
     }
 
     // A key has its resource before its namespace, so no prefix selects several resources of one namespace.
+    let layout = &subject.layout;
     let spans_resources = keys.iter().any(|key| layout.resource(key) != layout.resource(first));
-    if spans_resources && counted.iter().all(|loss| loss.facts.is_kubernetes) {
-        let lost_containers = keys.iter().filter(|key| layout.is_container(key)).map(|key| key.to_vec());
-        let namespace = layout.namespace(first).map(|name| layout.key(NAMESPACES, name));
-        for container in lost_containers.take(1).chain(namespace) {
-            let scope = Scope::Key(container);
-            let selected = Subject::of_scope(&scope, layout.clone());
-            if keys.iter().all(|key| selected.covers(key)) {
-                return Some(scope);
-            }
-        }
+    let is_kubernetes = counted.iter().all(|loss| loss.facts.is_kubernetes);
+    if spans_resources
+        && is_kubernetes
+        && let Some(container) = container_of(&keys, subject)
+    {
+        return Some(container);
     }
 
     let common = &first[..keys.iter().map(|key| common_prefix_length(first, key)).min()?];
     let last_slash = common.iter().rposition(|byte| *byte == b'/');
     Some(Scope::Prefix(last_slash.map_or(common, |slash| &common[..=slash]).to_vec()))
+}
+
+/// The lost keys, without those that return with their cause: the volume of a claim, and whatever lies outside the subject.
+/// All of them if that would leave none.
+fn keys_to_select<'a>(counted: &[&'a Loss], subject: &Subject) -> Vec<&'a [u8]> {
+    let follows_claim = |loss: &Loss| loss.cause.is_some() && subject.layout.resource(&loss.key) == VOLUMES;
+    let follows_cause = |loss: &Loss| follows_claim(loss) || !subject.covers(&loss.key);
+    let independent: Vec<_> = counted.iter().filter(|loss| !follows_cause(loss)).map(|loss| &loss.key[..]).collect();
+    if independent.is_empty() { counted.iter().map(|loss| &loss.key[..]).collect() } else { independent }
+}
+
+/// The first container among `keys`, or else the namespace of the first key, if it selects them all.
+fn container_of(keys: &[&[u8]], subject: &Subject) -> Option<Scope> {
+    let layout = &subject.layout;
+    let lost_container = keys.iter().find(|key| layout.is_container(key)).map(|key| key.to_vec());
+    let namespace = layout.namespace(keys.first()?).map(|name| layout.key(NAMESPACES, name));
+
+    let selects_all = |scope: &Scope| {
+        let selected = Subject::of_scope(scope, layout.clone());
+        keys.iter().all(|key| selected.covers(key))
+    };
+    lost_container.into_iter().chain(namespace).map(Scope::Key).find(selects_all)
 }

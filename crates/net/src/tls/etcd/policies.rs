@@ -47,43 +47,68 @@ impl<'a> Stated<'a> {
 
 /// `chain` runs from the leaf to the trusted certificate, whose own policies do not count.
 pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), ChainError> {
-    // Only the deepest level of the RFC's tree matters: the policies that the next certificate may state.
-    let mut valid = BTreeSet::from([ANY_POLICY]);
-    let mut until_explicit = u32::MAX;
-    let mut until_no_mapping = u32::MAX;
-    let mut until_no_any = u32::MAX;
+    let [leaf, intermediates @ .., _trusted] = chain else { return Ok(()) };
 
-    for (depth, certificate) in chain.iter().enumerate().rev().skip(1) {
+    let mut path = PathState::new();
+    for certificate in intermediates.iter().rev() {
         let stated = Stated::of(certificate);
-        let is_rollover = depth > 0 && certificate.subject().as_raw() == certificate.issuer().as_raw();
-        let explicit = stated.policies.iter().copied().filter(|policy| *policy != ANY_POLICY);
-        let mut next: BTreeSet<_> = explicit.filter(|p| valid.contains(p) || valid.contains(ANY_POLICY)).collect();
-        if stated.policies.contains(ANY_POLICY) && (until_no_any > 0 || is_rollover) {
-            next.extend(&valid);
-        }
-
-        if depth == 0 {
-            let is_required = until_explicit <= 1 || stated.require_explicit == Some(0);
-            if is_required && next.is_empty() {
-                return Err(Fault::LacksPolicy.of(certificate));
-            }
-            break;
-        }
-
         if stated.mappings.iter().any(|(from, to)| *from == ANY_POLICY || *to == ANY_POLICY) {
             return Err(Fault::MapsAnyPolicy.of(certificate));
         }
-        let mapped = stated.mappings.iter().filter(|(from, _)| until_no_mapping > 0 && next.contains(from));
-        let kept = next.iter().copied().filter(|policy| stated.mappings.iter().all(|(from, _)| from != policy));
-        valid = kept.chain(mapped.map(|(_, to)| *to)).collect();
+        let is_rollover = certificate.subject().as_raw() == certificate.issuer().as_raw();
+        path.descend(&stated, is_rollover);
+    }
 
-        for (count, limit) in [
-            (&mut until_explicit, stated.require_explicit),
-            (&mut until_no_mapping, stated.inhibit_mapping),
-            (&mut until_no_any, stated.inhibit_any),
-        ] {
-            *count = count.saturating_sub(u32::from(!is_rollover)).min(limit.unwrap_or(u32::MAX));
-        }
+    let stated = Stated::of(leaf);
+    let needs_policy = path.until_explicit <= 1 || stated.require_explicit == Some(0);
+    if needs_policy && path.accepted(&stated, false).is_empty() {
+        return Err(Fault::LacksPolicy.of(leaf));
     }
     Ok(())
+}
+
+/// What the CAs so far allow the next certificate. Each count is the number of certificates until its constraint applies.
+struct PathState<'a> {
+    /// The policies that it may state. This is the deepest level of the RFC's tree, and the only one that matters.
+    valid: BTreeSet<&'a [u8]>,
+    until_explicit: u32,
+    until_no_mapping: u32,
+    until_no_any: u32,
+}
+
+impl<'a> PathState<'a> {
+    fn new() -> Self {
+        let valid = BTreeSet::from([ANY_POLICY]);
+        Self { valid, until_explicit: u32::MAX, until_no_mapping: u32::MAX, until_no_any: u32::MAX }
+    }
+
+    /// The valid policies that a certificate states. A rollover is a CA's certificate for its own new key.
+    fn accepted(&self, stated: &Stated<'a>, is_rollover: bool) -> BTreeSet<&'a [u8]> {
+        let is_valid = |policy: &&[u8]| self.valid.contains(policy) || self.valid.contains(ANY_POLICY);
+        let explicit = stated.policies.iter().copied().filter(|policy| *policy != ANY_POLICY);
+        let mut accepted: BTreeSet<_> = explicit.filter(is_valid).collect();
+
+        let may_state_any = self.until_no_any > 0 || is_rollover;
+        if may_state_any && stated.policies.contains(ANY_POLICY) {
+            accepted.extend(&self.valid);
+        }
+        accepted
+    }
+
+    /// Applies an intermediate CA's policies, mappings and constraints.
+    fn descend(&mut self, stated: &Stated<'a>, is_rollover: bool) {
+        let accepted = self.accepted(stated, is_rollover);
+        let may_map = self.until_no_mapping > 0;
+        let mapped = stated.mappings.iter().filter(|(from, _)| may_map && accepted.contains(from));
+        let kept = accepted.iter().copied().filter(|policy| stated.mappings.iter().all(|(from, _)| from != policy));
+        self.valid = kept.chain(mapped.map(|(_, to)| *to)).collect();
+
+        // A rollover does not count as a step down the chain.
+        let count_down = |count: u32, limit: Option<u32>| {
+            count.saturating_sub(u32::from(!is_rollover)).min(limit.unwrap_or(u32::MAX))
+        };
+        self.until_explicit = count_down(self.until_explicit, stated.require_explicit);
+        self.until_no_mapping = count_down(self.until_no_mapping, stated.inhibit_mapping);
+        self.until_no_any = count_down(self.until_no_any, stated.inhibit_any);
+    }
 }
