@@ -30,7 +30,6 @@ pub fn is_mutant(mutant: Mutant) -> bool {
 }
 
 /// Runs `work` under `mutant`, or with the real rules.
-#[cfg(any(debug_assertions, feature = "switches"))]
 pub fn with_mutant<T>(mutant: Option<Mutant>, work: impl FnOnce() -> T) -> T {
     struct Restore(Option<Mutant>);
     impl Drop for Restore {
@@ -39,6 +38,7 @@ pub fn with_mutant<T>(mutant: Option<Mutant>, work: impl FnOnce() -> T) -> T {
         }
     }
 
+    assert!(HAS_SWITCHES || mutant.is_none(), "a mutant needs a debug build, or the feature `switches`");
     let _restore = Restore(ACTIVE.replace(mutant));
     work()
 }

@@ -135,7 +135,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(debug_assertions)]
     fn a_mutant_is_not_checked() {
         let mut engine = Engine::boot(1_000, start("a").into());
         forget_a_promise(&mut engine);
