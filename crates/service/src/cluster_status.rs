@@ -173,6 +173,7 @@ impl Facts<'_> {
         let node = self.service.node();
         let view = &self.status_view.bucket;
         let metrics = node.metrics();
+        let own_report = self.health.get(&self.status_view.cluster.seen_by);
 
         let verdict = Verdict {
             state: self.verdict.state.name().to_owned(),
@@ -189,7 +190,7 @@ impl Facts<'_> {
             place: self.status_view.cluster.store.clone(),
             in_data_directory: node.is_bucket_in_data_dir(),
             answered_seconds_ago: view.answered.map(seconds),
-            trouble: view.fault.clone(),
+            trouble: own_report.and_then(NodeHealth::bucket_outage).map(str::to_owned),
             last_entry: view.last_index.0,
             revision: view.revision.0,
             verdict,

@@ -165,7 +165,7 @@ fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Occurrence {
     Occurrence::new(format!("{name} of member {member_id:x}"), message)
 }
 
-pub(super) fn quota_refusal(pattern: &str, node: &NodeId) -> String {
+fn quota_refusal(pattern: &str, node: &NodeId) -> String {
     format!("the quota {pattern:?} of limits.prefix_bytes_max refuses writes on node {node}: see `netsy usage`")
 }
 
@@ -254,7 +254,7 @@ mod tests {
 
         node.components.proposer.submit(alarm(true)).await.expect("an alarm");
         eventually("the condition", is_raised).await;
-        let problems = node.components.conditions.problems();
+        let problems = node.components.conditions.findings().problems;
         assert!(problems[0].starts_with("alarm NOSPACE of a removed node: "), "{problems:?}");
 
         node.components.proposer.submit(alarm(false)).await.expect("disarmed");

@@ -1,11 +1,12 @@
 //! What is wrong with each node, as that node itself knows it. A verdict on the cluster must not rest on one node's view.
 
+use super::STOPPING;
 use super::derived_conditions::{damage, disconnected_voters, full_disk, voters};
 use super::tolerance::Voters;
 use crate::cluster::peer_call::PeerCall;
 use crate::handle::Node;
 use crate::latency::Slowness;
-use crate::telemetry::conditions::Condition;
+use crate::telemetry::conditions::{Condition, Findings, Kind};
 use crate::telemetry::rehearsals::{Depth, Step};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -50,6 +51,14 @@ pub struct NodeHealth {
     /// The voters of its manifest with which it has no connection.
     #[prost(string, repeated, tag = "9")]
     pub(super) disconnected_voters: Vec<String>,
+}
+
+impl NodeHealth {
+    /// The message of its condition `bucket_unavailable`.
+    pub fn bucket_outage(&self) -> Option<&str> {
+        let condition = self.conditions.iter().find(|condition| condition.is_of(Kind::BucketUnavailable))?;
+        Some(&condition.message)
+    }
 }
 
 type Reports = BTreeMap<NodeId, NodeHealth>;
@@ -116,21 +125,28 @@ impl Node {
     fn own_health(&self, depth: Depth) -> NodeHealth {
         let node = &*self.components;
 
-        // The age is read first, so that the conditions are at least as recent.
+        // These are read first, so that the conditions, which explain them, are at least as recent.
         let restart_check_age_ms = node.conditions.rehearsals.age_ms(depth);
-        self.refresh_conditions();
-
         let disk_fault = full_disk(node).or(node.state.stall.hung_disk());
         // Such a node's copy of a write may end with its process.
         let lost_directory = node.conditions.rehearsal_failure(Step::DataDirectory);
+        let unfit = damage(self).or(self.status().unready).or(disk_fault).or(lost_directory);
+        let bucket_fault = self.bucket_fault().or_else(|| node.conditions.rehearsal_failure(Step::Bucket));
+
+        self.refresh_conditions();
+        let Findings { conditions, mut problems } = node.conditions.findings();
+        // These states are intended, so they are no conditions.
+        problems.extend(node.host.is_stopping().then(|| STOPPING.to_owned()));
+        problems.extend(self.migration_refusal());
+
         NodeHealth {
-            unfit: damage(self).or(self.status().unready).or(disk_fault).or(lost_directory),
-            problems: node.conditions.problems(),
+            unfit,
+            problems,
             refusing_quotas: node.log_thread.overdraft.refusing(),
             slow: node.latency.slowness().map(|slowness| slowness.to_string()),
-            bucket_fault: node.health.fault().or_else(|| node.conditions.rehearsal_failure(Step::Bucket)),
+            bucket_fault,
             voters: Voters::of_primary(self),
-            conditions: node.conditions.all(),
+            conditions,
             restart_check_age_ms,
             disconnected_voters: disconnected_voters(node).iter().map(NodeId::to_string).collect(),
         }
@@ -148,7 +164,9 @@ fn mark_disconnected_voters(reports: &mut Reports, voters: &[NodeId]) {
         let Some(report) = reports.get_mut(*voter) else { continue };
         let is_fit_voter = |name: &&String| fit_voters.iter().any(|other| other.as_str() == name.as_str());
         if let Some(other) = report.disconnected_voters.iter().find(is_fit_voter) {
-            report.unfit = Some(format!("it is not connected to voter {other}: check the network between the two"));
+            let reason = format!("it is not connected to voter {other}: check the network between the two");
+            report.problems.push(reason.clone());
+            report.unfit = Some(reason);
         }
     }
 }

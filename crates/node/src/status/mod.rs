@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 const BUCKET_TESTS_MAX: usize = 3;
+const STOPPING: &str = "the node is stopping";
 
 /// Why the bucket has failed a test.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +97,7 @@ impl Node {
         let fault = fault.or_else(|| bucket_missed.clone());
         let lost = node.driver.quorum_lost();
         let fault = fault.or_else(|| lost.as_ref().map(|(text, _)| text.clone()));
-        let fault = fault.or_else(|| self.migration()?.refusal().map(str::to_owned));
+        let fault = fault.or_else(|| self.migration_refusal());
         let fault = fault.or_else(|| self.stall().map(|reason| format!("local database: {reason}")));
         let fault = fault.or_else(|| self.refuses_writes().then(|| "local database: it stores no writes".to_owned()));
 
@@ -114,11 +115,21 @@ impl Node {
             alarms: store.alarms(),
             keys: store.live_key_count() as u64,
             leases: store.lease_count() as u64,
-            unready: if stopping { Some("the node is stopping".into()) } else { fault },
+            unready: if stopping { Some(STOPPING.into()) } else { fault },
             missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
             bucket_missed,
             quorum_lost: lost.map(|(text, _)| text),
         }
+    }
+
+    /// Why this node cannot use the bucket, if so.
+    pub fn bucket_fault(&self) -> Option<String> {
+        self.components.health.fault()
+    }
+
+    /// Why a migration from etcd keeps this node from serving clients.
+    fn migration_refusal(&self) -> Option<String> {
+        self.migration()?.refusal().map(str::to_owned)
     }
 
     /// Whether the bucket is a directory inside the data directory, and would be lost with it.

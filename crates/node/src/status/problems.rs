@@ -1,8 +1,9 @@
 //! The status's list of problems: the table of conditions of every node, as sentences.
 
-use super::derived_conditions::{QUORUM_LATE, quota_refusal};
+use super::derived_conditions::QUORUM_LATE;
 use super::health::NodeHealth;
 use super::view::StatusView;
+use crate::telemetry::conditions::{Kind, sentence};
 use crate::upkeep::verdict::Restorability;
 use netsy_api::ids::NodeId;
 use std::collections::BTreeMap;
@@ -10,55 +11,38 @@ use std::collections::BTreeMap;
 impl StatusView {
     /// One sentence for each problem in the nodes' `reports`. A problem that this node sees too appears once.
     pub fn problems(&self, verdict: &Restorability, reports: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
-        let mut lines = reports.get(&self.cluster.seen_by).map(NodeHealth::lines).unwrap_or_default();
-        let mut reported = Vec::new();
-        for node in &self.cluster.nodes {
-            // The cached report of a node that has gone since is outdated.
+        let own = reports.get(&self.cluster.seen_by).map(NodeHealth::lines).unwrap_or_default();
+        let mut lines = self.unreported_problems(verdict, reports);
+        lines.extend(own.iter().cloned());
+
+        // The cached report of a node that has gone since is outdated.
+        for node in self.cluster.nodes.iter().filter(|node| node.answers) {
             let Some(report) = reports.get(&node.node_id) else { continue };
-            if !node.answers {
-                continue;
-            }
-
-            let new_lines = report.lines().into_iter().filter(|line| !has_line(&lines, line));
-            reported.extend(new_lines.map(|line| format!("node {} reports: {line}", node.node_id)));
-        }
-        lines.extend(reported);
-
-        // These lack a remedy, so they only stand in for a report that is missing.
-        let mut of_cluster = self.of_cluster(verdict, reports);
-        of_cluster.retain(|line| !has_line(&lines, line));
-        of_cluster.extend(lines);
-        of_cluster
-    }
-
-    /// The problems that concern every node. Releases without conditions report them only in these fields.
-    fn of_cluster(&self, verdict: &Restorability, reports: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
-        let mut lines = verdict.problems.clone();
-        if self.quorum_late == Some(true) {
-            lines.push(QUORUM_LATE.to_owned());
-        }
-        for (node, report) in reports {
-            lines.extend(report.refusing_quotas.iter().map(|pattern| quota_refusal(pattern, node)));
+            let new_lines = report.lines().iter().filter(|line| !own.contains(line));
+            lines.extend(new_lines.map(|line| format!("node {} reports: {line}", node.node_id)));
         }
         lines
     }
-}
 
-/// Whether one of the `lines` has this `message`, with or without its node and its remedy.
-fn has_line(lines: &[String], message: &str) -> bool {
-    lines.iter().any(|line| line.contains(message))
+    /// The problems that other fields of the status show, and that no report has: the Primary's may be older, or missing.
+    fn unreported_problems(&self, verdict: &Restorability, reports: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
+        let conditions = || reports.values().flat_map(|report| &report.conditions);
+        let mut lines = verdict.problems.clone();
+        lines.retain(|message| !conditions().any(|condition| condition.message == *message));
+
+        let quorum_late = sentence(Kind::QuorumLate, QUORUM_LATE);
+        let is_reported = reports.values().any(|report| report.problems.contains(&quorum_late));
+        if self.quorum_late == Some(true) && !is_reported {
+            lines.push(quorum_late);
+        }
+        lines
+    }
 }
 
 impl NodeHealth {
-    /// The node's problems, each once. A release without conditions lists neither of the two fields among them.
-    fn lines(&self) -> Vec<String> {
-        let mut lines = self.problems.clone();
-        for line in self.unfit.iter().chain(&self.bucket_fault) {
-            if !has_line(&lines, line) {
-                lines.push(line.clone());
-            }
-        }
-        lines
+    /// The node's problems. An unfit node has at least one.
+    fn lines(&self) -> &[String] {
+        if self.problems.is_empty() { self.unfit.as_slice() } else { &self.problems }
     }
 }
 
@@ -66,7 +50,7 @@ impl NodeHealth {
 mod tests {
     use super::*;
     use crate::membership::operator::NodeView;
-    use crate::telemetry::conditions::{Kind, Occurrence};
+    use crate::telemetry::conditions::Occurrence;
     use crate::test_nodes::alone;
 
     fn id(name: &str) -> NodeId {
@@ -82,23 +66,23 @@ mod tests {
         node.finish().await;
 
         let me = status_view.cluster.nodes[0].clone();
-        for (name, answers) in [("peer", true), ("gone", false)] {
+        for (name, answers) in [("peer", true), ("slow", true), ("gone", false)] {
             status_view.cluster.nodes.push(NodeView { node_id: id(name), answers, ..me.clone() });
         }
 
-        let own = NodeHealth { problems: vec!["shared".into()], unfit: Some("shared".into()), ..Default::default() };
-        let of_earlier_release = NodeHealth {
-            problems: vec!["shared".into(), "its own".into()],
-            bucket_fault: Some("no bucket".into()),
-            refusing_quotas: vec!["/a/".into()],
+        // A fault's message has its duration, so two readings of one fault may differ.
+        let own = NodeHealth {
+            problems: vec!["no response for 5 s".into(), "shared".into()],
+            unfit: Some("no response for 4 s".into()),
+            bucket_fault: Some("no response for 4 s".into()),
             ..Default::default()
         };
-        let outdated = NodeHealth { unfit: Some("stopping".into()), ..Default::default() };
-        let reports = [(me.node_id, own), (id("peer"), of_earlier_release), (id("gone"), outdated)].into();
+        let of_peer = NodeHealth { problems: vec!["shared".into(), "its own".into()], ..Default::default() };
+        let unfit = NodeHealth { unfit: Some("timed out".into()), ..Default::default() };
+        let reports = [(me.node_id, own), (id("peer"), of_peer), (id("slow"), unfit.clone()), (id("gone"), unfit)];
 
-        let quota = quota_refusal("/a/", &id("peer"));
-        let expected = [&quota, "shared", "node peer reports: its own", "node peer reports: no bucket"];
-        assert_eq!(status_view.problems(&verdict, &reports), expected);
+        let expected = ["no response for 5 s", "shared", "node peer reports: its own", "node slow reports: timed out"];
+        assert_eq!(status_view.problems(&verdict, &reports.into()), expected);
     }
 
     #[tokio::test(start_paused = true)]
@@ -111,7 +95,7 @@ mod tests {
             find();
 
             let [condition] = &conditions.all()[..] else { panic!("{kind:?} is not raised") };
-            let has_line = conditions.problems().iter().any(|line| line.starts_with("the message"));
+            let has_line = conditions.findings().problems.iter().any(|line| line.starts_with("the message"));
             assert_eq!(has_line, condition.is_problem(), "{kind:?}");
         }
     }

@@ -139,7 +139,8 @@ impl Node {
 
         // Any of the healthy voters may be the one that remains, so each of them must reach the bucket.
         let lacks_bucket = |node: &NodeId| health.get(node).is_some_and(|report| report.bucket_fault.is_some());
-        let has_bucket = status_view.bucket.fault.is_none() && !healthy.iter().any(lacks_bucket);
+        let own_outage = health.get(&cluster.seen_by).and_then(NodeHealth::bucket_outage);
+        let has_bucket = own_outage.is_none() && !healthy.iter().any(lacks_bucket);
         let responding = Responding { all: responding, unfit: responding - healthy.len() - unreported.len() };
         let needed = needed(rule, has_bucket, is_delegated, responding);
 

@@ -74,8 +74,6 @@ pub struct BucketView {
     /// Time since its last response to this node; `None` if there was none. It gets a request at least every two
     /// seconds.
     pub answered: Option<Duration>,
-    /// The current fault or outage, if any.
-    pub fault: Option<String>,
     /// The last uploaded entry that this node knows of.
     pub last_index: LogIndex,
     /// The revision at that entry.
@@ -133,7 +131,6 @@ impl Node {
         }
 
         let logged = node.local.uploaded();
-        let health = &node.health;
         let keys = node.state.store.read().live_key_count() as u64;
         StatusView {
             progress,
@@ -147,7 +144,6 @@ impl Node {
             elections,
             bucket: BucketView {
                 answered: status.bucket_age.map(Duration::from_millis),
-                fault: health.faults.of_bucket().or_else(|| health.outage()),
                 last_index: logged.last_index,
                 revision: logged.revision,
                 snapshots,

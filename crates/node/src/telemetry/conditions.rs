@@ -74,10 +74,32 @@ impl Condition {
         self.severity != WARNING
     }
 
+    pub(crate) fn is_of(&self, kind: Kind) -> bool {
+        self.name == kind.definition().name
+    }
+
     /// One line for an operator, with the name to look up in docs/reference/conditions.md.
     pub fn sentence(&self) -> String {
-        format!("{}; {} ({})", self.message, self.remedy, self.name)
+        join(&self.message, &self.remedy, &self.name)
     }
+}
+
+/// The [sentence](Condition::sentence) of a condition of this `kind`.
+pub(crate) fn sentence(kind: Kind, message: &str) -> String {
+    let Definition { name, remedy, .. } = kind.definition();
+    join(message, remedy, name)
+}
+
+fn join(message: &str, remedy: &str, name: &str) -> String {
+    format!("{message}; {remedy} ({name})")
+}
+
+/// The table at one moment.
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(crate) conditions: Vec<Condition>,
+    /// A sentence for each problem. That includes a few kinds in their grace period.
+    pub(crate) problems: Vec<String>,
 }
 
 struct Entry {
@@ -173,9 +195,9 @@ impl Conditions {
         debug_assert!(by_kind.is_empty(), "not derived kinds: {:?}", by_kind.keys());
     }
 
+    #[cfg(test)]
     pub(crate) fn all(&self) -> Vec<Condition> {
-        let table = self.table.lock();
-        table.values().flat_map(raised).cloned().collect()
+        self.findings().conditions
     }
 
     /// Why the last rehearsal failed at `step`, if it did.
@@ -184,21 +206,20 @@ impl Conditions {
         Some(table.get(&Kind::RehearsalFailed)?.get(step.name())?.condition.message.clone())
     }
 
-    /// A line for each problem, with its remedy.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let table = self.table.lock();
-        let mut lines = Vec::new();
-        for (kind, entries) in table.iter() {
+    pub(crate) fn findings(&self) -> Findings {
+        let mut findings = Findings::default();
+        for (kind, entries) in self.table.lock().iter() {
             for Entry { condition, is_raised, .. } in entries.values() {
                 let counts = *is_raised || kind.denies_all_clear_at_once();
-                if !counts || !condition.is_problem() {
-                    continue;
+                if counts && condition.is_problem() {
+                    findings.problems.push(condition.sentence());
                 }
-
-                lines.push(condition.sentence());
+                if *is_raised {
+                    findings.conditions.push(condition.clone());
+                }
             }
         }
-        lines
+        findings
     }
 
     /// The name, the severity and the number of conditions of every kind.
@@ -265,7 +286,7 @@ mod tests {
             "writes were lost; follow the report in the data directory, then delete it (commits_lost)",
             "dead; correct NETSY_PEERS or its DNS names (peer_list_dead)",
         ];
-        assert_eq!(conditions.problems(), expected);
+        assert_eq!(conditions.findings().problems, expected);
     }
 
     #[tokio::test(start_paused = true)]
@@ -279,7 +300,7 @@ mod tests {
         find();
         assert!(conditions.all().is_empty());
         assert_eq!(
-            conditions.problems(),
+            conditions.findings().problems,
             ["no Primary; let the node reach the other voters and the bucket (primary_missing)"]
         );
         assert!(conditions.counts().contains(&("primary_missing", PROBLEM, 0)));

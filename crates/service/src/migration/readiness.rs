@@ -89,7 +89,7 @@ async fn check_bucket(node: &Node) -> Result<(), MigrationError> {
     let began = Instant::now();
     let unusable = |why| refuse(format!("netsy cannot use its bucket ({why}): see `netsy config check --live`"));
     loop {
-        if let Some(fault) = node.status_view().await.bucket.fault {
+        if let Some(fault) = node.bucket_fault() {
             return unusable(fault);
         }
         let verdict = node.restorability().await;
