@@ -45,6 +45,14 @@ fn file_id(path: &Path) -> std::io::Result<FileId> {
     path.metadata().map(|file| (file.dev(), file.ino()))
 }
 
+/// Locks `file`, which is the lock file of the data directory at `path`.
+fn try_lock(file: &File, path: &Path) -> Result<(), Error> {
+    file.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => Error::InUse { folder: path.to_path_buf() },
+        TryLockError::Error(e) => Error::io(&path.join(LOCK_FILE), "locking", e),
+    })
+}
+
 /// The locked data directory.
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -79,11 +87,7 @@ impl DataDir {
             .write(true)
             .open(&lock_path)
             .map_err(|e| Error::io(&lock_path, "opening", e))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(Error::InUse { folder: path.to_path_buf() }),
-            Err(TryLockError::Error(e)) => return Err(Error::io(&lock_path, "locking", e)),
-        }
+        try_lock(&lock, path)?;
 
         // The process ID is only information for the operator; the lock does the excluding.
         let note = format!("{}\n", std::process::id());
@@ -93,6 +97,25 @@ impl DataDir {
 
         let lock = Mutex::new(Some(lock));
         Ok(Self { path: path.to_path_buf(), database: Self::database_in(path), lock, opened: Mutex::default() })
+    }
+
+    /// Fails if a process holds the lock of the data directory at `path`. Creates nothing.
+    pub(crate) fn check_unlocked(path: &Path) -> Result<(), Error> {
+        let lock_path = path.join(LOCK_FILE);
+        let lock = match File::options().write(true).open(&lock_path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            opened => opened.map_err(|e| Error::io(&lock_path, "opening", e))?,
+        };
+
+        try_lock(&lock, path)?;
+        // Closing would not release the lock while a child process still has a copy of the descriptor.
+        lock.unlock().map_err(|e| Error::io(&lock_path, "unlocking", e))
+    }
+
+    /// Fails if the lock file was replaced, and another process has locked the new one.
+    pub(crate) fn check_no_other_holder(&self) -> Result<(), Error> {
+        let held = self.lock.lock().as_ref().and_then(|lock| lock.metadata().ok()).map(|file| (file.dev(), file.ino()));
+        if held == file_id(&self.path.join(LOCK_FILE)).ok() { Ok(()) } else { Self::check_unlocked(&self.path) }
     }
 
     /// The files in the data directory at `path` that opening it reads and writes. They need not exist.

@@ -117,6 +117,11 @@ impl LocalDb {
         dir.join(crate::data_dir::LOCK_FILE)
     }
 
+    /// Fails with [`Error::InUse`] if a process uses `dir`. Changes nothing.
+    pub fn check_unlocked(dir: &Path) -> Result<(), Error> {
+        DataDir::check_unlocked(dir)
+    }
+
     /// The files in `dir` that [`open`](Self::open) reads and writes, if they exist.
     pub fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
         DataDir::files_in(dir)

@@ -334,6 +334,7 @@ impl Readers {
         let _no_restore = self.reserve()?;
         let shared = self.shared();
         shared.dir.check_opened()?;
+        shared.dir.check_no_other_holder()?;
 
         let conn = connection::open(self.path(), shared.vfs.as_deref(), Role::Reader)?;
         self.in_read_transaction(&conn, |conn| State::load(conn, self.path())).map(drop)

@@ -18,6 +18,9 @@ mod write_buffer;
 
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
 pub use log_rate_limit::LogRateLimit;
-pub use net::{Address, Connection, InvalidUrl, Listener, Listeners, Socket, Stream, Target, Url};
+pub use net::{
+    Accepts, Address, Connection, InvalidUrl, ListenAddress, Listener, Listeners, Socket, Stream, Target, Url,
+    is_dual_stack,
+};
 pub use newcomers::{PendingHandshake, PendingHandshakes};
 pub use write_buffer::{WriteBuffer, WriteBufferSizes};

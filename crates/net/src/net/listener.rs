@@ -1,13 +1,13 @@
 //! Listening sockets, alone and in sets that share one accept loop.
 
+use super::address::Address;
 use super::stream::Stream;
 use netsy_runtime::simulation::Socket;
 use parking_lot::Mutex;
 use socket2::SockRef;
-use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,37 +18,6 @@ use tokio::sync::mpsc;
 
 /// Connections that may wait to be accepted. The kernel lowers this to `somaxconn`.
 const BACKLOG: u32 = 4_096;
-
-/// Where a socket listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
-    /// A TCP port.
-    Tcp(SocketAddr),
-    /// The path of a unix socket.
-    Unix(PathBuf),
-}
-
-impl Address {
-    /// Stands for either end of a unix socket where an IP address is required.
-    pub const UNIX: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-
-    /// The TCP address, or [`Self::UNIX`].
-    pub fn socket_addr(&self) -> SocketAddr {
-        match self {
-            Self::Tcp(addr) => *addr,
-            Self::Unix(_) => Self::UNIX,
-        }
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(addr) => addr.fmt(f),
-            Self::Unix(path) => write!(f, "unix:{}", path.display()),
-        }
-    }
-}
 
 /// A listening socket. A unix socket's file is removed when its last handle is dropped.
 #[derive(Debug)]
@@ -93,6 +62,34 @@ impl Listener {
                 }
                 Ok(Self(Kind::Unix(UnixListener::bind(path)?, Arc::new(SocketFile(path.clone())))))
             }
+        }
+    }
+
+    /// Fails if [`bind`](Self::bind) would find `address` invalid or taken. Accepts no connection, and creates no file.
+    pub fn check_free(address: &Address) -> io::Result<()> {
+        match address {
+            Address::Tcp(addr) => {
+                let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+                socket.set_reuseaddr(true)?;
+                socket.bind(*addr)
+            }
+            Address::Unix(path) if is_socket(path) && !is_stale(path) => Err(io::ErrorKind::AddrInUse.into()),
+            Address::Unix(_) => Self::check_valid(address),
+        }
+    }
+
+    /// Like [`check_free`](Self::check_free), for an address on which a process may still be listening.
+    pub fn check_valid(address: &Address) -> io::Result<()> {
+        match address {
+            Address::Tcp(addr) => {
+                let mut any_port = *addr;
+                any_port.set_port(0);
+                Self::check_free(&Address::Tcp(any_port))
+            }
+            Address::Unix(path) if path.symlink_metadata().is_ok() && !is_socket(path) => {
+                Err(io::ErrorKind::AddrInUse.into())
+            }
+            Address::Unix(path) => std::os::unix::net::SocketAddr::from_pathname(path).map(drop),
         }
     }
 
@@ -161,8 +158,12 @@ impl Listener {
 
 /// Whether `path` is a socket that nothing listens on. Other files, and live sockets, must make the bind fail.
 fn is_stale(path: &Path) -> bool {
-    path.symlink_metadata().is_ok_and(|metadata| metadata.file_type().is_socket())
+    is_socket(path)
         && std::os::unix::net::UnixStream::connect(path).is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+fn is_socket(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|metadata| metadata.file_type().is_socket())
 }
 
 /// A connection that one of several [`Listeners`] accepted.
@@ -221,6 +222,7 @@ impl From<TcpListener> for Listeners {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::Ipv4Addr;
 
     #[tokio::test]
     async fn only_a_dead_socket_file_is_replaced() {

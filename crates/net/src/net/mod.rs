@@ -1,9 +1,11 @@
 //! TCP and unix sockets behind one set of types, shared by the peer and client listeners.
 
+mod address;
 mod listener;
 mod stream;
 mod url;
 
-pub use listener::{Address, Connection, Listener, Listeners};
+pub use address::{Accepts, Address, ListenAddress, is_dual_stack};
+pub use listener::{Connection, Listener, Listeners};
 pub use stream::{Socket, Stream};
 pub use url::{InvalidUrl, Target, Url};

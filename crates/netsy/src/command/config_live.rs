@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use netsy_api::printable;
 use netsy_bucket::snapshot::PART_BYTES_TARGET;
 use netsy_bucket::verify::READ_BACK_BYTES_PER_MONTH;
-use netsy_node::{Depth, NextStart, RehearsalFailure};
+use netsy_node::{Depth, NextStart, StepFailure};
 use netsy_objects::probe::live::{self, Step};
 use netsy_objects::{BucketConfig, Provider, layout};
 use std::time::{Duration, Instant};
@@ -70,12 +70,12 @@ async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Resu
         && let Some(next) = next
     {
         let began = Instant::now();
-        let obstacles = netsy_node::rehearse(next, Depth::Bucket).await;
-        failed += obstacles.len();
-        if obstacles.is_empty() {
+        let failures = netsy_node::check_start(next, Depth::Bucket).await;
+        failed += failures.len();
+        if failures.is_empty() {
             say(&line("rehearse a start", began.elapsed(), None, None))?;
         }
-        for RehearsalFailure { step, error, .. } in obstacles {
+        for StepFailure { step, error, .. } in failures {
             say(&line(&format!("rehearse a start: the {}", step.name()), began.elapsed(), Some(&error), None))?;
         }
     }

@@ -8,7 +8,7 @@ use crate::config::{self, document};
 use crate::logs::{self, LogArgs, LogFormat};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use netsy::launch::{Launch, Listen};
+use netsy::launch::Listen;
 use netsy_api::ids::NodeId;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -127,7 +127,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     cluster.storage.extra_latency = run_node::store_latency_from_environment()?;
     let node_id = NodeId::new("dev-1").map_err(|e| anyhow!("{e}"))?;
     let listen = Listen { client: Some(args.listen_client), health: args.listen_health, ..Listen::new(node_id) };
-    let launch = Launch::new(cluster, data_dir.join("node"), listen.endpoints());
+    let launch = listen.prepare(cluster, &data_dir.join("node"))?;
     run_node::run(&launch, &listen, &|started| print_welcome(started, &args.data_dir))
 }
 

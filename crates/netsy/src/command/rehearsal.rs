@@ -2,7 +2,7 @@
 
 use crate::traces;
 use anyhow::ensure;
-use netsy_node::{Depth, NextStart, RehearsalFailure, SettingsReader};
+use netsy_node::{Depth, NextStart, SettingsReader, StepFailure};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ pub fn settings_reader(
     Some(Arc::new(move || read_all().map_err(|error| format!("{error:#}").into())))
 }
 
-/// Rehearses the `next` start outside a node, and fails with every obstacle. Must not be called within a runtime.
+/// Rehearses the `next` start outside a node, and fails with every failure. Must not be called within a runtime.
 pub fn check(next: &NextStart, depth: Depth) -> anyhow::Result<()> {
-    let obstacles = super::runtime::block_on(netsy_node::rehearse(next, depth))?;
+    let failures = super::runtime::block_on(netsy_node::check_start(next, depth))?;
 
     let describe =
-        |obstacle: &RehearsalFailure| format!("a start would fail at the {}: {}", obstacle.step.name(), obstacle.error);
-    ensure!(obstacles.is_empty(), "{}", obstacles.iter().map(describe).collect::<Vec<_>>().join("; "));
+        |failure: &StepFailure| format!("a start would fail at the {}: {}", failure.step.name(), failure.error);
+    ensure!(failures.is_empty(), "{}", failures.iter().map(describe).collect::<Vec<_>>().join("; "));
     Ok(())
 }

@@ -188,7 +188,7 @@ impl Host for Process<'_> {
         if uses_crashfs()? {
             #[cfg(feature = "crashfs")]
             {
-                let vfs = super::crashfs::track(&launch.data_dir)?;
+                let vfs = super::crashfs::track(launch.prepared.data_dir())?;
                 return Ok((super::crashfs::open(storage).await.context("object storage")?, Some(vfs)));
             }
         }

@@ -15,7 +15,7 @@ use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_node::{Depth, NextStart, SettingsReader};
 use netsy_objects::BucketConfig;
 use netsy_server::Options;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 #[derive(Args)]
@@ -78,20 +78,12 @@ pub struct ServerArgs {
     pub logs: LogArgs,
 }
 
-/// Whether the IPv6 wildcard address also accepts IPv4 (dual stack). It usually does if the system has IPv6.
-pub fn ipv6_takes_both() -> std::io::Result<bool> {
-    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
-    let port = socket.local_addr()?.port();
-    // A dual-stack socket occupies the IPv4 port too.
-    Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).is_err())
-}
-
 /// Parses `HOST:PORT`, or `:PORT` for all interfaces. With `loopback`, `:PORT` means the loopback address.
 fn address(what: &str, text: &str, loopback: bool) -> anyhow::Result<SocketAddr> {
     ensure!(!text.contains(','), "{what} {text:?} is a list: give one address, or :PORT for all interfaces");
     let full = match text.strip_prefix(':').or(text.parse::<u16>().is_ok().then_some(text)) {
         Some(port) if loopback => format!("127.0.0.1:{port}"),
-        Some(port) if ipv6_takes_both().unwrap_or(false) => format!("[::]:{port}"),
+        Some(port) if netsy_net::is_dual_stack() => format!("[::]:{port}"),
         Some(port) => format!("0.0.0.0:{port}"),
         None => text.to_string(),
     };
@@ -211,8 +203,9 @@ fn settings_reader(
     rehearsal::settings_reader(files, move || {
         let config = cluster.load()?.config;
         auth.options()?;
-        let storage = if config.storage == configured { started.storage.clone() } else { Some(config.storage) };
-        Ok(NextStart { cluster_id: Some(config.cluster_id), storage, keys: config.encryption, ..started.clone() })
+        let storage = if config.storage == configured { started.storage.clone() } else { Some(config.storage.clone()) };
+        let NextStart { cluster_id, keys, quotas, .. } = config.next_start();
+        Ok(NextStart { cluster_id, storage, keys, quotas, ..started.clone() })
     })
 }
 
@@ -246,7 +239,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         peers,
         options,
         read_settings,
-        ..Launch::new(loaded.config, args.data_dir, listen.endpoints())
+        ..listen.prepare(loaded.config, &args.data_dir)?
     };
     run_node::run(&launch, &listen, &|_| {})
 }
@@ -257,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_bare_port_listens_on_all_interfaces() {
-        use std::net::{IpAddr, TcpListener, TcpStream};
+        use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
         let listener = TcpListener::bind(address("--bind-client", ":0", false).expect("valid")).expect("a port");
         let port = listener.local_addr().expect("an address").port();
         for host in [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)] {

@@ -2,17 +2,21 @@
 
 use super::ClusterConfig;
 use netsy_api::ids::NodeId;
-use netsy_node::{NextStart, NodeConfig, NodeSettings};
+use netsy_node::{NextStart, NodeConfig, NodeSettings, Quotas};
 use netsy_server::ServerConfig;
 use std::path::PathBuf;
 
 impl ClusterConfig {
-    /// What the rehearsal of a start takes from these settings.
+    /// What the preparation of a start takes from these settings.
     pub fn next_start(&self) -> NextStart {
         NextStart {
             cluster_id: Some(self.cluster_id.clone()),
             storage: Some(self.storage.clone()),
             keys: self.encryption.clone(),
+            quotas: Some(Quotas {
+                db_bytes_max: self.db_bytes_max,
+                by_prefix: self.prefix_limits.quotas(self.db_bytes_max),
+            }),
             ..NextStart::default()
         }
     }

@@ -92,11 +92,15 @@ impl Builder {
             let warning = warning.replace(char::is_control, " ");
             tracing::warn!(event = "config_warning", "{warning}");
         }
+
+        let launch =
+            listen.prepare(self.loaded.config, &self.data_dir).map_err(|error| Error::Start(error.to_string()))?;
         let launch = Launch {
             feature_level_max: self.feature_level_max,
             resume_cluster: self.resume_cluster,
             is_embedded: true,
-            ..Launch::new(self.loaded.config, self.data_dir, listen.endpoints())
+            executable: None,
+            ..launch
         };
         host::start(launch, listen).await
     }

@@ -29,8 +29,9 @@ struct Program {
 impl Host for Program {
     async fn open_bucket(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)> {
         // The binary restricts its umask instead, but that belongs to the program.
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&launch.data_dir);
-        created.map_err(|error| anyhow!("cannot create the data directory {}: {error}", launch.data_dir.display()))?;
+        let data_dir = launch.prepared.data_dir();
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
+        created.map_err(|error| anyhow!("cannot create the data directory {}: {error}", data_dir.display()))?;
         Ok((netsy_objects::open(&launch.cluster.storage).await?, None))
     }
 

@@ -9,16 +9,19 @@ mod archive;
 mod comparison;
 mod error;
 mod fence;
+mod inspect;
 mod lock;
 mod marker;
 mod restore;
 
 pub use error::{HostError, ImportError};
-pub use fence::{check as check_fence, etcd_paths, raise as raise_fence};
+pub use fence::{check as check_fence, etcd_paths, is_raised as is_fenced, raise as raise_fence};
+pub use inspect::Directories;
 
 use agreement::{Choice, Relation, Reports};
 use error::Result;
 use futures::future::BoxFuture;
+use inspect::{Found, Unread, inspect};
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
 use netsy_backup::{Restored, Target};
@@ -126,26 +129,14 @@ impl Import<'_> {
 
     async fn start_if_needed(&self, has_data: bool) -> Result<Option<Founders>> {
         let data_dir = self.data_dir;
+        let Unread { paths, is_fenced, marked } = match inspect(data_dir, self.wal_dir, has_data)? {
+            Found::Nothing => return marker::remove(data_dir).map(|()| None),
+            Found::Retired => return Ok(None),
+            Found::Unread(unread) => *unread,
+        };
+
         let progress = Progress::default();
-        let paths = etcd_paths(data_dir, self.wal_dir);
-        let unreadable = |source| ImportError::Unreadable { member: paths.member.clone(), source };
-        if !paths.has_data().map_err(unreadable)? {
-            return marker::remove(data_dir).map(|()| None);
-        }
-
-        // Behind the fence, etcd's files only tell a member without a database which members the cluster began with.
-        let is_fenced = fence::is_raised(data_dir);
-        if is_fenced && (has_data || !paths.member.exists()) {
-            return Ok(None);
-        }
-
-        let marked = marker::read(data_dir)?.map(|report| report.directory);
-        let written_at = paths.written_at().map_err(unreadable)?;
-        if has_data && marked.as_ref().is_some_and(|marked| marked.written_at == written_at) {
-            return Ok(None);
-        }
         let work = async {
-            let paths = paths.clone();
             let reading = progress.clone();
             let directory = tokio::task::spawn_blocking(move || EtcdDirectory::open(&paths, &reading)).await??;
             let is_imported = is_fenced || marker::compare(marked.as_ref(), &directory.summary, data_dir)?;

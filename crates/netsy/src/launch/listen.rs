@@ -1,15 +1,15 @@
 //! A node whose id, addresses and certificates are known before it opens the bucket: every node but an etcd member.
 
-use super::{Launch, Mode, Prepared, StartStatus};
+use super::{Identified, Launch, Mode, StartStatus};
 use crate::config::ClusterConfig;
 use anyhow::Context;
 use async_trait::async_trait;
 use netsy_api::ids::NodeId;
-use netsy_net::Address;
 use netsy_net::tls::TlsStore;
-use netsy_node::{NextStart, PeerEndpoint, Side, open_files};
+use netsy_net::{Accepts, Address, ListenAddress, Listeners};
+use netsy_node::{NextStart, PeerEndpoint, Side};
 use netsy_objects::Buckets;
-use netsy_server::{Endpoint, Endpoints, Security, Tls};
+use netsy_server::Tls;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -43,26 +43,24 @@ impl Listen {
         }
     }
 
-    pub fn endpoints(&self) -> Endpoints {
-        let security = self.tls.as_ref().map_or(Security::Plain, |tls| Security::Tls(Tls::Netsy(tls.clients())));
-        let mut endpoints = Endpoints::default();
-        endpoints.clients.extend(self.client.map(|addr| Endpoint { address: Address::Tcp(addr), security }));
-        endpoints
-            .metrics
-            .extend(self.health.map(|addr| Endpoint { address: Address::Tcp(addr), security: Security::Plain }));
-        endpoints
+    /// Prepares the start of this node.
+    pub fn prepare(&self, cluster: ClusterConfig, data_dir: &Path) -> anyhow::Result<Launch> {
+        let prepared = netsy_node::prepare(self.next_start(&cluster, data_dir))?;
+        Launch::new(cluster, prepared, self.tls.as_ref().map(|tls| Tls::Netsy(tls.clients())).as_ref())
     }
 
-    /// The start of this node, for its rehearsal.
     pub fn next_start(&self, cluster: &ClusterConfig, data_dir: &Path) -> NextStart {
-        let addresses = |address: Option<SocketAddr>| Vec::from_iter(address.map(Address::Tcp));
+        let listen = |address: Option<SocketAddr>, accepts| {
+            Vec::from_iter(address.map(|address| ListenAddress { address: Address::Tcp(address), accepts }))
+        };
+        let accepts = Accepts::only(self.tls.is_some());
         let certificates = self.tls.clone().map(|tls| tls as _);
         NextStart {
             data_dir: Some(data_dir.to_owned()),
-            clients: Side { listen: addresses(self.client), advertised: self.client_urls(), certificates },
+            clients: Side { listen: listen(self.client, accepts), advertised: self.client_urls(), certificates },
             // Peers have the same certificates, and verify no host name.
-            peers: Side { listen: addresses(self.peer), ..Side::default() },
-            health: addresses(self.health),
+            peers: Side { listen: listen(self.peer, accepts), ..Side::default() },
+            health: listen(self.health, Accepts::Plain),
             ..cluster.next_start()
         }
     }
@@ -87,18 +85,20 @@ impl Listen {
 
 #[async_trait]
 impl Mode for Listen {
-    async fn prepare(&self, launch: &Launch, _: &Buckets, _: &StartStatus) -> anyhow::Result<Prepared> {
-        let mut settings = launch.settings(self.node_id.clone(), self.next_start(&launch.cluster, &launch.data_dir));
-        settings.config.advertise_client = self.client_urls();
+    async fn identify(&self, launch: &Launch, _: &Buckets, _: &StartStatus) -> anyhow::Result<Identified> {
+        let mut settings = launch.settings(self.node_id.clone());
         settings.trusted_cas = self.tls.iter().flat_map(|tls| tls.ca_fingerprints()).collect();
         // Also without a peer port, startup may query the nodes that the bucket lists.
         settings.peer_tls = Some(self.tls.as_ref().map(|tls| tls.peers()));
-        let Some(addr) = self.peer else { return Ok(Prepared { settings, peers: None }) };
-        let listener = open_files::listen(addr).with_context(|| format!("cannot listen for other nodes on {addr}"))?;
-        let bound = listener.local_addr().context("the peer port")?;
+
+        let Some((listener, _)) = launch.listen_for_peers()?.pop() else {
+            return Ok(Identified { settings, peers: None });
+        };
+        let bound = listener.address().context("the peer port")?.socket_addr();
         settings.config.advertise_peer = vec![self.advertise_peer.clone().unwrap_or_else(|| self.url(bound))];
-        let peers = PeerEndpoint { listeners: listener.into(), tls: self.tls.as_ref().map(|tls| tls.peers()) };
-        Ok(Prepared { settings, peers: Some(peers) })
+        let peers =
+            PeerEndpoint { listeners: Listeners::from_iter([listener]), tls: self.tls.as_ref().map(|tls| tls.peers()) };
+        Ok(Identified { settings, peers: Some(peers) })
     }
 }
 

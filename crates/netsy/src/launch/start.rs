@@ -1,6 +1,6 @@
 //! One start of a node: opens the bucket and the database, and reports to probes meanwhile.
 
-use super::{BUCKET_URL_FILE, Host, Launch, Mode, Prepared};
+use super::{BUCKET_URL_FILE, Host, Identified, Launch, Mode};
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use netsy_node::{Node, Opened, StartError};
@@ -48,8 +48,8 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
     let (probes, probed) = watch::channel(OPENING.to_owned());
     let status = StartStatus { probes, obstacle: watch::Sender::new(None) };
     let opening = async {
-        let Prepared { mut settings, peers } =
-            wait_for_bucket(&status, || mode.prepare(launch, &buckets, &status)).await?;
+        let Identified { mut settings, peers } =
+            wait_for_bucket(&status, || mode.identify(launch, &buckets, &status)).await?;
         settings.config.sqlite_vfs = sqlite_vfs;
         settings.peer_tls.get_or_insert_with(|| peers.as_ref().and_then(|peers| peers.tls.clone()));
         let open = || Opened::with_settings(&settings, buckets.clone()).err_into::<anyhow::Error>().boxed();
@@ -74,7 +74,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
     };
 
     if opened.is_registered() {
-        record_bucket(&launch.data_dir, &buckets.data.describe());
+        record_bucket(launch.prepared.data_dir(), &buckets.data.describe());
     } else {
         host.opened_without_bucket();
     }

@@ -3,17 +3,12 @@
 //! Every port caps its connections, so that none can take the descriptors of the others, the local database or the bucket.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::io;
-use std::net::SocketAddr;
-use tokio::net::{TcpListener, TcpSocket};
 
 /// Soft limits to try, in order. macOS reports no hard limit but may reject values above `kern.maxfilesperproc`.
 const SOFT_LIMITS: [u64; 3] = [1 << 20, 24_576, 10_240];
 /// Bounds of the descriptors that clients cannot use.
 const RESERVE_MIN: usize = 256;
 const RESERVE_MAX: usize = 2_048;
-/// Connections that may wait to be accepted. The kernel lowers this to `somaxconn`.
-const BACKLOG: u32 = 4_096;
 
 /// Raises the soft limit towards the hard limit. Never lowers it; the caps adapt to whatever results.
 pub fn raise_limit() {
@@ -49,14 +44,6 @@ impl ConnectionCaps {
         let reserve = (open_files / 4).clamp(RESERVE_MIN, RESERVE_MAX).min(open_files / 4 * 3);
         Self { open_files, clients: open_files - reserve, peers: reserve / 4, probes: reserve / 8 }
     }
-}
-
-/// Binds a listener whose backlog holds a burst of reconnecting clients. Must be called in a Tokio runtime.
-pub fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(addr)?;
-    socket.listen(BACKLOG)
 }
 
 #[cfg(test)]

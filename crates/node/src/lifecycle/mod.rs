@@ -2,6 +2,7 @@
 
 mod background;
 pub(crate) mod peers;
+pub(crate) mod prepare;
 pub(crate) mod rehearsal;
 mod rules;
 pub(crate) mod settings;

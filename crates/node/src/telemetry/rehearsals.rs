@@ -8,9 +8,9 @@ use tokio::time::Instant;
 /// Each depth includes the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Depth {
-    /// The settings and the certificates.
+    /// The settings, the certificates and the log files.
     Files,
-    /// The data directory, the addresses and the peers.
+    /// The rest of the machine, and the peers.
     Machine,
     /// The bucket and the wrapping keys. Only these requests cost money.
     Bucket,
@@ -20,9 +20,13 @@ pub enum Depth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Settings,
+    Executable,
     Certificates,
-    DataDirectory,
+    LogFiles,
     Addresses,
+    DataDirectory,
+    EtcdFiles,
+    Quotas,
     Bucket,
     WrappingKeys,
 }
@@ -33,15 +37,15 @@ impl Step {
         match self {
             Self::Settings => "settings",
             Self::Certificates => "certificates",
-            Self::DataDirectory => "data directory",
+            Self::Executable => "executable",
+            Self::LogFiles => "log files",
             Self::Addresses => "addresses",
+            Self::DataDirectory => "data directory",
+            Self::EtcdFiles => "files of etcd",
+            Self::Quotas => "quotas",
             Self::Bucket => "bucket",
             Self::WrappingKeys => "wrapping keys",
         }
-    }
-
-    pub(crate) fn needs_bucket(self) -> bool {
-        matches!(self, Self::Bucket | Self::WrappingKeys)
     }
 }
 

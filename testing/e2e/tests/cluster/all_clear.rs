@@ -117,7 +117,9 @@ async fn a_check_of_the_settings_refuses_a_bucket_that_the_database_does_not_bel
         if output.status.success() { Ok(report) } else { Err(report) }
     };
     check(&own).unwrap();
-    for (store, reason) in [(&other, "does not hold"), (&empty, "does not hold"), (&missing, "does not exist")] {
+    for (store, reason) in
+        [(&other, "holds another cluster"), (&empty, "is not registered"), (&missing, "does not exist")]
+    {
         let refusal = check(store).unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");
     }

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, Sources};
 use super::flags::{self, Flags, Request};
 use super::member::Member;
-use super::security::TlsPlan;
+use super::next_start::Certificates;
 use super::settings::Settings;
 use super::{guards, next_start};
 use crate::command::cluster_args::{ClusterArgs, as_url};
@@ -49,9 +49,9 @@ pub fn settings(
         }
     }
 
-    let Settings { flags, member, cluster, client_tls, peer_tls, .. } = Settings::read(flags, &sources, warnings)?;
-    let load = |plan: Option<TlsPlan>| plan.map_or(Ok(None), TlsPlan::load_existing);
-    let mut next = next_start::of(&member, &cluster, load(client_tls)?, load(peer_tls)?);
+    let settings = Settings::read(flags, &sources, warnings)?;
+    let mut next = next_start::of(&settings, &Certificates::load(&settings, &Certificates::default())?);
+    let Settings { flags, member, cluster, .. } = settings;
     // The default is relative to the working directory, which need not be the member's.
     if flags.is_set("data-dir") {
         crate::import::check_fence(&member.data_dir)?;

@@ -2,16 +2,18 @@
 
 use super::flags::Flags;
 use super::member::{ListenUrl, Member};
-use anyhow::{Context, ensure};
-use netsy_bucket::encryption::KeySettings;
-use netsy_net::tls::{EtcdTls, PeerTls};
-use netsy_net::{Address, Listener};
-use netsy_node::PeerEndpoint;
-use netsy_server::{Endpoint, Endpoints, Http2Options, Latencies, Security, Tls};
-use std::sync::Arc;
+use anyhow::ensure;
+use netsy_net::{Accepts, Address, ListenAddress};
+use netsy_server::{Http2Options, Latencies};
+
+/// What all listeners for clients share.
+pub struct Shared {
+    pub latencies: Latencies,
+    pub http2: Http2Options,
+}
 
 /// Validates the client URLs, and returns the settings that all their listeners share.
-pub fn without_listeners(flags: &Flags, member: &Member, warnings: &mut Vec<String>) -> anyhow::Result<Endpoints> {
+pub fn shared(flags: &Flags, member: &Member, warnings: &mut Vec<String>) -> anyhow::Result<Shared> {
     for urls in [&member.listen_client, &member.listen_http, &member.listen_metrics] {
         check_unix_sockets(urls)?;
     }
@@ -32,7 +34,7 @@ pub fn without_listeners(flags: &Flags, member: &Member, warnings: &mut Vec<Stri
         ping_timeout: flags.duration("grpc-keepalive-timeout"),
         streams_max: flags.number("max-concurrent-streams", 0..=u32::MAX.into())?.map(|streams| streams as u32),
     };
-    Ok(Endpoints { latencies, http2, ..Endpoints::default() })
+    Ok(Shared { latencies, http2 })
 }
 
 /// Unlike a port, a unix socket cannot serve both with and without TLS.
@@ -44,43 +46,19 @@ fn check_unix_sockets(urls: &[ListenUrl]) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub fn add_listeners(endpoints: &mut Endpoints, member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<()> {
-    endpoints.clients = merged(&member.listen_client, tls)?;
-    endpoints.http = merged(&member.listen_http, tls)?;
-    endpoints.metrics = merged(&member.listen_metrics, tls)?;
-    Ok(())
-}
-
-/// An `http` and an `https` URL may share a port, as in etcd.
-fn merged(urls: &[ListenUrl], tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Vec<Endpoint>> {
-    let mut endpoints: Vec<Endpoint> = vec![];
-    for ListenUrl { url, address } in urls {
-        if endpoints.iter().any(|endpoint| endpoint.address == *address) {
-            continue;
+/// The listeners for clients. An `http` and an `https` URL may share a port, as in etcd.
+pub fn merged(urls: &[ListenUrl]) -> Vec<ListenAddress> {
+    let mut listeners: Vec<ListenAddress> = vec![];
+    for new in urls.iter().map(listener) {
+        match listeners.iter_mut().find(|earlier| earlier.address == new.address) {
+            Some(earlier) if earlier.accepts != new.accepts => earlier.accepts = Accepts::Either,
+            Some(_) => {}
+            None => listeners.push(new),
         }
-        let serves = |tls| urls.iter().any(|other| other.address == *address && other.url.is_tls() == tls);
-        let tls = || tls.cloned().map(Tls::Etcd).with_context(|| format!("{url} has no certificate: set --cert-file"));
-        let security = match (serves(false), serves(true)) {
-            (true, true) => Security::Either(tls()?),
-            (false, true) => Security::Tls(tls()?),
-            (_, false) => Security::Plain,
-        };
-        endpoints.push(Endpoint { address: address.clone(), security });
     }
-    Ok(endpoints)
+    listeners
 }
 
-/// Must be called in a Tokio runtime.
-pub fn listen_for_peers(
-    member: &Member,
-    tls: Option<&Arc<EtcdTls>>,
-    keys: &KeySettings,
-) -> anyhow::Result<PeerEndpoint> {
-    let listeners = member.listen_peer.iter().map(|ListenUrl { url, address }| {
-        let listener = Listener::bind(address)
-            .with_context(|| format!("cannot listen for peers on {url}; choose another URL or stop what uses it"))?;
-        Ok((listener, url.is_tls()))
-    });
-    let (listeners, tls) = PeerTls::by_url(listeners.collect::<anyhow::Result<_>>()?, tls.cloned())?;
-    Ok(PeerEndpoint { listeners, tls: Some(if keys.is_empty() { tls } else { tls.without_downgrade() }) })
+pub fn listener(ListenUrl { url, address }: &ListenUrl) -> ListenAddress {
+    ListenAddress { address: address.clone(), accepts: Accepts::only(url.is_tls()) }
 }

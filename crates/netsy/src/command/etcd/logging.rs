@@ -3,12 +3,12 @@
 use super::flags::Flags;
 use crate::command::run_node;
 use crate::logs::{self, LogArgs, LogFormat};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::PathBuf;
 
 /// `NETSY_LOG` and `NETSY_LOG_FORMAT` take precedence over the flags.
 pub fn settings(flags: &Flags) -> anyhow::Result<LogArgs> {
@@ -28,16 +28,13 @@ pub fn settings(flags: &Flags) -> anyhow::Result<LogArgs> {
     // Supervisors wait for the `ready` line, so it and the durability line are printed at every level.
     let log = format!("{},{}=info", std::env::var("NETSY_LOG").unwrap_or(level), run_node::LOG_TARGET);
     logs::check_filter(&log)?;
-
-    for output in flags.list("log-outputs") {
-        let directory = Path::new(&output).parent().filter(|parent| !parent.as_os_str().is_empty());
-        let is_missing = !is_stderr(&output) && directory.is_some_and(|directory| !directory.is_dir());
-        ensure!(!is_missing, "--log-outputs {output:?}: its directory does not exist: create it");
-
-        let is_directory = !is_stderr(&output) && output != "stdout" && Path::new(&output).is_dir();
-        ensure!(!is_directory, "--log-outputs {output:?} is a directory: name a file");
-    }
     Ok(LogArgs { log, log_format })
+}
+
+/// The outputs that are files.
+pub fn files(flags: &Flags) -> Vec<PathBuf> {
+    let outputs = flags.list("log-outputs").into_iter();
+    outputs.filter(|output| !is_stderr(output) && output != "stdout").map(PathBuf::from).collect()
 }
 
 pub fn start(flags: &Flags, args: &LogArgs) -> anyhow::Result<()> {
@@ -45,7 +42,10 @@ pub fn start(flags: &Flags, args: &LogArgs) -> anyhow::Result<()> {
     if outputs.iter().all(|output| is_stderr(output)) {
         return logs::start(args);
     }
-    let files = outputs.iter().map(|output| open(output).with_context(|| format!("--log-outputs {output:?}")));
+    let failed = |output: &str| {
+        format!("--log-outputs {output:?} must be a file that this user may write, in an existing directory")
+    };
+    let files = outputs.iter().map(|output| open(output).with_context(|| failed(output)));
     let outputs = Outputs(files.collect::<anyhow::Result<_>>()?);
     logs::start_to(args, logs::Style::PLAIN, logs::queue_to(outputs))
 }

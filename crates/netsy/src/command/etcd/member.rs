@@ -1,7 +1,6 @@
 //! A member's name, directories and URLs, and the cluster it starts in.
 
 use super::flags::Flags;
-use crate::command::server::ipv6_takes_both;
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_bucket::control::import::EtcdMember;
 use netsy_net::{Address, Target, Url};
@@ -146,7 +145,7 @@ fn listen_address(target: &Target) -> Option<Address> {
     let ip: IpAddr = match host {
         "localhost" => Ipv4Addr::LOCALHOST.into(),
         // Go listens on IPv6 too when given this address.
-        "0.0.0.0" if ipv6_takes_both().unwrap_or(false) => Ipv6Addr::UNSPECIFIED.into(),
+        "0.0.0.0" if netsy_net::is_dual_stack() => Ipv6Addr::UNSPECIFIED.into(),
         _ => host.parse().ok()?,
     };
     Some(Address::Tcp((ip, port).into()))

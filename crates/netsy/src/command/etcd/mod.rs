@@ -33,8 +33,8 @@ use member::Member;
 use mode::EtcdMode;
 use netsy::launch::Launch;
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_server::GatewayOptions;
-use security::TlsPlan;
+use netsy_server::{Endpoints, GatewayOptions, Tls};
+use next_start::Certificates;
 use settings::Settings;
 use std::ffi::OsString;
 use std::path::Path;
@@ -66,17 +66,19 @@ pub fn run(arguments: &[OsString], cli: &clap::Command) -> anyhow::Result<()> {
 
     let mut warnings = vec![];
     let settings = Settings::read(command_line.clone(), &sources()?, &mut warnings)?;
-    let Settings { flags, member, cluster, mut endpoints, .. } = settings;
-    logging::start(&flags, &settings.log)?;
-    report(&flags, &member, &cluster, &warnings);
+    // A refusal belongs in the log, so this is the only file that is opened before the start is prepared.
+    logging::start(&settings.flags, &settings.log)?;
+    report(&settings.flags, &settings.member, &settings.cluster, &warnings);
 
-    let client_tls = settings.client_tls.map(TlsPlan::load).transpose()?;
-    let peer_tls = settings.peer_tls.map(TlsPlan::load).transpose()?;
-    endpoints::add_listeners(&mut endpoints, &member, client_tls.as_ref())?;
+    let certificates = Certificates::load(&settings, &Certificates::default())?;
+    let prepared = netsy_node::prepare(next_start::of(&settings, &certificates))?;
+    let certificates = certificates.complete(&settings)?;
 
-    let launch = Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints);
-    let mode = EtcdMode { member, cluster, client_tls, peer_tls };
+    let Settings { flags, member, cluster, endpoints, .. } = settings;
+    let launch = Launch::new(cluster.config.clone(), prepared, certificates.clients.clone().map(Tls::Etcd).as_ref())?;
+    let mode = EtcdMode { member, cluster, certificates };
     let launch = Launch {
+        endpoints: Endpoints { latencies: endpoints.latencies, http2: endpoints.http2, ..launch.endpoints },
         read_settings: next_start::reader(command_line, sources()?, settings.options.auth.key_files(), &mode),
         feature_level_max: settings.feature_level_max,
         resume_cluster: settings.resume_cluster,

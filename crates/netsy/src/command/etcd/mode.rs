@@ -1,28 +1,26 @@
 //! The parts of a node's life that differ under etcd's command line.
 
 use super::cluster::{Cluster, local_store};
+use super::guards;
 use super::import::Import;
 use super::member::Member;
-use super::next_start;
-use super::{endpoints, guards};
+use super::next_start::Certificates;
 use crate::command::run_node::NodeCommand;
 use async_trait::async_trait;
-use netsy::launch::{Launch, Mode, Prepared, StartStatus};
+use netsy::launch::{Identified, Launch, Mode, StartStatus};
 use netsy_api::ids::NodeId;
 use netsy_net::Url;
-use netsy_net::tls::{EtcdTls, PeerTls, RELOAD_INTERVAL};
+use netsy_net::tls::{PeerTls, RELOAD_INTERVAL};
 use netsy_node::membership::{Join, MemberFlags};
-use netsy_node::{Node, NodeSettings, Probed, StartFailure};
+use netsy_node::{Node, NodeSettings, PeerEndpoint, Probed, StartFailure};
 use netsy_objects::Buckets;
-use std::sync::Arc;
 use tokio::task::JoinSet;
 
 #[derive(Clone)]
 pub struct EtcdMode {
     pub member: Member,
     pub cluster: Cluster,
-    pub client_tls: Option<Arc<EtcdTls>>,
-    pub peer_tls: Option<Arc<EtcdTls>>,
+    pub certificates: Certificates,
 }
 
 impl EtcdMode {
@@ -42,7 +40,7 @@ impl EtcdMode {
         task.spawn_local(async move {
             let member = &mode.member;
             let cluster = &mode.cluster;
-            let peer_tls = mode.peer_tls.as_ref();
+            let peer_tls = mode.certificates.peers.as_ref();
             Import { member, cluster, peer_tls, buckets: &buckets, status: &status }.run(has_data).await
         });
         task.join_all().await.remove(0)
@@ -56,14 +54,12 @@ impl EtcdMode {
         has_data: bool,
         is_imported: bool,
     ) -> anyhow::Result<NodeSettings> {
-        let Self { cluster, client_tls, peer_tls, .. } = self;
-        let started = next_start::of(&self.member, cluster, client_tls.clone(), peer_tls.clone());
-        let mut settings = launch.settings(NodeId::new("member")?, started);
-        settings.config.advertise_client = texts(&self.member.advertise_client);
+        let Self { cluster, certificates, .. } = self;
+        let mut settings = launch.settings(NodeId::new("member")?);
         settings.config.advertise_peer = texts(&member.advertise_peer);
         settings.member = Some(MemberFlags { is_imported, ..member_flags(member, cluster, has_data) });
-        settings.peer_tls = Some(Some(PeerTls::by_url(vec![], peer_tls.clone())?.1));
-        settings.trusted_cas = client_tls.iter().chain(peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
+        settings.peer_tls = Some(Some(PeerTls::by_url(vec![], certificates.peers.clone())?.1));
+        settings.trusted_cas = certificates.iter().flat_map(|tls| tls.ca_fingerprints()).collect();
         settings.trusted_cas.dedup();
         settings.learners_max = member.learners_max;
         settings.revisions_kept = cluster.revisions_kept;
@@ -81,7 +77,7 @@ impl NodeCommand for EtcdMode {
     }
 
     fn watch_certificates(&self) {
-        for tls in self.client_tls.iter().chain(&self.peer_tls) {
+        for tls in self.certificates.iter() {
             tokio::spawn(tls.clone().watch(RELOAD_INTERVAL));
         }
     }
@@ -89,9 +85,9 @@ impl NodeCommand for EtcdMode {
 
 #[async_trait]
 impl Mode for EtcdMode {
-    async fn prepare(&self, launch: &Launch, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared> {
+    async fn identify(&self, launch: &Launch, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Identified> {
         let cluster = &self.cluster;
-        let peer_tls = self.peer_tls.as_ref();
+        let peer_tls = self.certificates.peers.as_ref();
         let mut has_data = self.has_data().await?;
         let imported = self.import(buckets, status, has_data).await?;
         let member = imported.as_ref().unwrap_or(&self.member);
@@ -102,7 +98,7 @@ impl Mode for EtcdMode {
         } else if !has_data {
             guards::check_initial_cluster(member).await?;
             // Before this member listens: members that start together would wait for each other's response.
-            guards::check_peers(member, self.peer_tls.as_ref()).await?;
+            guards::check_peers(member, peer_tls).await?;
         }
 
         let mut settings = self.settings(launch, member, has_data, imported.is_some())?;
@@ -111,13 +107,15 @@ impl Mode for EtcdMode {
         }
 
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
-        let peers = endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption)?;
+        let (listeners, tls) = PeerTls::by_url(launch.listen_for_peers()?, peer_tls.cloned())?;
+        let tls = if cluster.config.encryption.is_empty() { tls } else { tls.without_downgrade() };
+        let peers = PeerEndpoint { listeners, tls: Some(tls) };
         // Last, so that a start that is refused leaves the directory to etcd.
-        crate::import::raise_fence(&member.data_dir)?;
+        crate::import::raise_fence(launch.prepared.data_dir())?;
 
         settings.has_asked_members = true;
         settings.peer_tls = Some(peers.tls.clone());
-        Ok(Prepared { settings, peers: Some(peers) })
+        Ok(Identified { settings, peers: Some(peers) })
     }
 
     async fn supervise(&self, node: &Node) {

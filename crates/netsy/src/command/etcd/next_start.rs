@@ -1,46 +1,79 @@
-//! What a member's settings mean for the rehearsal of its start.
+//! What a member's settings mean for the preparation of its start.
 
-use super::cluster::{Cluster, Sources};
+use super::cluster::Sources;
 use super::flags::Flags;
-use super::member::{ListenUrl, Member};
 use super::mode::{EtcdMode, member_flags, texts};
 use super::security::TlsPlan;
 use super::settings::Settings;
+use super::{endpoints, logging};
 use crate::command::rehearsal;
-use netsy_net::Address;
+use crate::import;
 use netsy_net::tls::{EtcdTls, EtcdTlsConfig, PeerTls};
 use netsy_node::{NextStart, SettingsReader, Side};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The start of `member`, with the certificates that it has for clients and for peers.
-pub fn of(
-    member: &Member,
-    cluster: &Cluster,
-    client_tls: Option<Arc<EtcdTls>>,
-    peer_tls: Option<Arc<EtcdTls>>,
-) -> NextStart {
-    NextStart {
-        cluster_id: cluster.has_explicit_id.then(|| cluster.config.cluster_id.clone()),
-        data_dir: Some(member.data_dir.clone()),
-        member: Some(member_flags(member, cluster, true)),
-        clients: Side {
-            listen: [addresses(&member.listen_client), addresses(&member.listen_http)].concat(),
-            advertised: texts(&member.advertise_client),
-            certificates: client_tls.map(|tls| tls as _),
-        },
-        peers: Side {
-            listen: addresses(&member.listen_peer),
-            advertised: texts(&member.advertise_peer),
-            certificates: peer_tls.map(|tls| tls as _),
-        },
-        health: addresses(&member.listen_metrics),
-        ..cluster.config.next_start()
+/// A member's loaded certificates. A side has none without TLS, and until its self-signed one is generated.
+#[derive(Clone, Default)]
+pub struct Certificates {
+    pub clients: Option<Arc<EtcdTls>>,
+    pub peers: Option<Arc<EtcdTls>>,
+}
+
+impl Certificates {
+    /// Loads the files that exist, unless they are `in_use`.
+    pub fn load(settings: &Settings, in_use: &Self) -> anyhow::Result<Self> {
+        Ok(Self {
+            clients: load_unless_in_use(settings.client_tls.as_ref(), in_use.clients.as_ref())?,
+            peers: load_unless_in_use(settings.peer_tls.as_ref(), in_use.peers.as_ref())?,
+        })
+    }
+
+    /// Generates the self-signed certificates that are missing.
+    pub fn complete(self, settings: &Settings) -> anyhow::Result<Self> {
+        let complete = |loaded: Option<_>, plan: Option<&TlsPlan>| loaded.map(Ok).or_else(|| plan.map(TlsPlan::load));
+        Ok(Self {
+            clients: complete(self.clients, settings.client_tls.as_ref()).transpose()?,
+            peers: complete(self.peers, settings.peer_tls.as_ref()).transpose()?,
+        })
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<EtcdTls>> {
+        self.clients.iter().chain(&self.peers)
     }
 }
 
-fn addresses(urls: &[ListenUrl]) -> Vec<Address> {
-    urls.iter().map(|url| url.address.clone()).collect()
+pub fn of(settings: &Settings, certificates: &Certificates) -> NextStart {
+    let Settings { flags, member, cluster, client_tls, peer_tls, .. } = settings;
+    let data_dir = &member.data_dir;
+
+    let generated = client_tls.iter().chain(peer_tls).filter_map(TlsPlan::generates_in);
+    let mut written_directories: Vec<_> = generated.map(PathBuf::from).collect();
+    if !import::is_fenced(data_dir) {
+        written_directories.push(data_dir.clone());
+    }
+
+    NextStart {
+        cluster_id: cluster.has_explicit_id.then(|| cluster.config.cluster_id.clone()),
+        log_files: logging::files(flags),
+        data_dir: Some(data_dir.clone()),
+        written_directories,
+        member: Some(member_flags(member, cluster, true)),
+        etcd_files: Some(Arc::new(import::Directories { data_dir: data_dir.clone(), wal_dir: member.wal_dir.clone() })),
+        clients: Side {
+            listen: endpoints::merged(&member.listen_client),
+            advertised: texts(&member.advertise_client),
+            certificates: certificates.clients.clone().map(|tls| tls as _),
+        },
+        peers: Side {
+            listen: member.listen_peer.iter().map(endpoints::listener).collect(),
+            advertised: texts(&member.advertise_peer),
+            certificates: certificates.peers.clone().map(|tls| tls as _),
+        },
+        http: endpoints::merged(&member.listen_http),
+        health: endpoints::merged(&member.listen_metrics),
+        ..cluster.config.next_start()
+    }
 }
 
 /// Lets the `running` member read its settings again. `key_files` are those of `--auth-token`.
@@ -55,24 +88,21 @@ pub fn reader(
     files.extend(config_file);
     files.extend(sources.cluster_file.clone());
 
-    let own_client_tls = running.client_tls.clone();
-    let own_peer_tls = running.peer_tls.clone();
+    let in_use = running.certificates.clone();
     rehearsal::settings_reader(files, move || {
-        let Settings { member, cluster, client_tls, peer_tls, .. } =
-            Settings::read(command_line.clone(), &sources, &mut vec![])?;
-        let client_tls = load_unless_in_use(client_tls, own_client_tls.as_ref())?;
-        let peer_tls = load_unless_in_use(peer_tls, own_peer_tls.as_ref())?;
+        let settings = Settings::read(command_line.clone(), &sources, &mut vec![])?;
+        let certificates = Certificates::load(&settings, &in_use)?;
 
-        let mut next = of(&member, &cluster, client_tls, peer_tls.clone());
-        if peer_tls.as_ref().map(Arc::as_ptr) != own_peer_tls.as_ref().map(Arc::as_ptr) {
-            next.changed_peer_tls = Some(PeerTls::by_url(vec![], peer_tls)?.1);
+        let mut next = of(&settings, &certificates);
+        if certificates.peers.as_ref().map(Arc::as_ptr) != in_use.peers.as_ref().map(Arc::as_ptr) {
+            next.changed_peer_tls = Some(PeerTls::by_url(vec![], certificates.peers)?.1);
         }
         Ok(next)
     })
 }
 
 /// The certificates `in_use` reload themselves, and loading them again would repeat their warnings.
-fn load_unless_in_use(plan: Option<TlsPlan>, in_use: Option<&Arc<EtcdTls>>) -> anyhow::Result<Option<Arc<EtcdTls>>> {
+fn load_unless_in_use(plan: Option<&TlsPlan>, in_use: Option<&Arc<EtcdTls>>) -> anyhow::Result<Option<Arc<EtcdTls>>> {
     let Some(plan) = plan else { return Ok(None) };
     match in_use {
         Some(tls) if has_same_rules(tls.config(), &plan.config) => Ok(Some(tls.clone())),

@@ -6,6 +6,7 @@ use super::self_signed;
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_net::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
 use netsy_service::auth::AuthOptions;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -161,21 +162,24 @@ impl TlsPlan {
         Ok(Some(Self { config, self_signed }))
     }
 
+    /// The directory in which a start would generate a self-signed certificate.
+    pub fn generates_in(&self) -> Option<&Path> {
+        let is_missing = self.self_signed.is_some() && matches!(self.config.server.exist(), Ok(false));
+        self.config.server.cert.parent().filter(|_| is_missing)
+    }
+
     /// Reads the files without creating any. `None` if a start would generate a self-signed certificate.
-    pub fn load_existing(self) -> anyhow::Result<Option<Arc<EtcdTls>>> {
-        if self.self_signed.is_some() && matches!(self.config.server.exist(), Ok(false)) {
-            return Ok(None);
-        }
-        self.load().map(Some)
+    pub fn load_existing(&self) -> anyhow::Result<Option<Arc<EtcdTls>>> {
+        if self.generates_in().is_some() { Ok(None) } else { self.load().map(Some) }
     }
 
     /// Reads the files, after generating a self-signed certificate if there is none yet.
-    pub fn load(self) -> anyhow::Result<Arc<EtcdTls>> {
-        if let Some((hosts, years)) = self.self_signed {
+    pub fn load(&self) -> anyhow::Result<Arc<EtcdTls>> {
+        if let Some((hosts, years)) = self.self_signed.clone() {
             let created = self_signed::create_if_missing(&self.config.server, hosts, years);
             created.with_context(|| format!("cannot create the certificate {}", self.config.server.cert.display()))?;
         }
-        EtcdTls::load(self.config).map_err(|e| anyhow!("TLS: {e}"))
+        EtcdTls::load(self.config.clone()).map_err(|e| anyhow!("TLS: {e}"))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::logs::LogArgs;
 use anyhow::anyhow;
 use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_server::{Endpoints, Options};
+use netsy_server::Options;
 
 pub struct Settings {
     /// With the variables and `--config-file` applied.
@@ -23,8 +23,7 @@ pub struct Settings {
     pub cluster: Cluster,
     pub client_tls: Option<TlsPlan>,
     pub peer_tls: Option<TlsPlan>,
-    /// Without the listeners, which need loaded certificates.
-    pub endpoints: Endpoints,
+    pub endpoints: endpoints::Shared,
     pub options: Options,
     pub feature_level_max: FeatureLevel,
     pub resume_cluster: Option<ClusterIdentity>,
@@ -60,7 +59,7 @@ impl Settings {
         guards::check_directories(&member, &cluster)?;
 
         let log = logging::settings(&flags)?;
-        let endpoints = endpoints::without_listeners(&flags, &member, warnings)?;
+        let endpoints = endpoints::shared(&flags, &member, warnings)?;
         warnings.extend(input::path_warning("--data-dir", &member.data_dir));
 
         // Clients and peers share the cipher suites, so both report them.

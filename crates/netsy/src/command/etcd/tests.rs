@@ -233,7 +233,7 @@ fn unknown_and_empty_jwt_options_are_dropped() {
 fn connection_flags_reach_the_listeners() {
     let flags =
         parse("--grpc-keepalive-min-time 500ms --grpc-keepalive-interval 1m --max-concurrent-streams 7").unwrap();
-    let http2 = super::endpoints::without_listeners(&flags, &Member::new(&flags).unwrap(), &mut vec![]).unwrap().http2;
+    let http2 = super::endpoints::shared(&flags, &Member::new(&flags).unwrap(), &mut vec![]).unwrap().http2;
     let intervals = [http2.client_ping_interval_min, http2.ping_after, http2.ping_timeout];
     assert_eq!(
         (intervals, http2.streams_max),

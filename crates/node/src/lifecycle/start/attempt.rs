@@ -2,9 +2,10 @@
 
 use super::ask_members::Newcomer;
 use super::database::{ClusterBinding, Database};
-use super::facts::{Assessment, BucketView, StartChecks};
+use super::facts::{Assessment, StartChecks};
+use super::fit::{BucketView, check_name};
 use super::owner::OwnerCheck;
-use super::plan::{Disk, Owner, StartPlan};
+use super::plan::{Disk, Owner, StartPlan, Wait};
 use super::{Opened, damaged, empty_disks, older_nodes};
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::{CacheFile, ClusterCache};
@@ -121,6 +122,7 @@ impl Attempt {
             let (view, mut assessment) = self.gather(&access).await?;
 
             loop {
+                assessment.facts.wait = self.possible_wait(&access.store);
                 match (assessment.facts.plan(), &view) {
                     (StartPlan::Register, Some(view)) => match self.register(&access, view).await {
                         Ok(registrations) => match self.load(access, view.manifest.clone(), registrations).await? {
@@ -146,22 +148,25 @@ impl Attempt {
                         Some(opened) => return Ok(opened),
                         None => continue 'gather,
                     },
-                    // Only the bucket can tell what becomes of this database, so it is read once more without a
-                    // deadline.
-                    (StartPlan::Wait, _) if self.deadline.is_some() => {
+                    (StartPlan::ReadAgain, _) => {
                         self.deadline = None;
                         continue 'gather;
                     }
-                    // No node of this release could start from its disk to refill the bucket.
-                    (StartPlan::Wait, _)
-                        if self.is_below_level()
-                            && access.store.guard.mismatch().is_some_and(|found| found.is_loss()) =>
-                    {
+                    (StartPlan::RefuseUpgrade, _) => {
                         return Err(Refusal::UpgradeNeedsBucket { store: access.store.location() }.into());
                     }
                     _ => return Err(assessment.into_obstacle()),
                 }
             }
+        }
+    }
+
+    fn possible_wait(&self, store: &ManifestStore) -> Wait {
+        let needs_refill = store.guard.mismatch().is_some_and(|found| found.is_loss());
+        match self.deadline {
+            Some(_) => Wait::Limited,
+            None if needs_refill && self.is_below_level() => Wait::Futile,
+            None => Wait::Unlimited,
         }
     }
 
@@ -301,7 +306,7 @@ impl Attempt {
         let mut assessment = Assessment::new(Disk::Dependent);
         let view = match view {
             Ok(view) => {
-                self.has_moved_here = self.checks(access).has_moved_here(&view);
+                self.has_moved_here = self.checks(access).fit().has_moved_here(&view);
                 if let Err(failure) = self.examine(access, &view, &mut assessment).await {
                     assessment.record(failure, store)?;
                 }
@@ -387,14 +392,7 @@ impl Attempt {
             flags.resolve(config, cache, view.manifest.as_ref(), &view.registrations, &self.buckets).await?;
         }
 
-        let cluster_id = &self.settings.config.cluster_id;
-        if let Some(manifest) = &view.manifest
-            && manifest.cluster_id != *cluster_id
-        {
-            return Err(
-                Refusal::OtherClusterName { found: manifest.cluster_id.clone(), own: cluster_id.clone() }.into()
-            );
-        }
+        check_name(view, &self.settings.config.cluster_id)?;
 
         // This precedes the opening of the database, which may migrate it: after a refusal, the earlier binary must start.
         if !self.is_rebuilt {
@@ -431,7 +429,7 @@ impl Attempt {
         let checks = self.checks(access);
         let store = &access.store;
         let stored_manifest = store.newest();
-        checks.check_same_cluster(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
+        checks.fit().check_same_cluster(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
 
         let database = checks.identity.as_ref().map(|identity| identity.incarnation);
         let is_evidence = |registration: &Registration| match store.guard.mismatch() {

@@ -23,7 +23,7 @@ const IDENTITY_NOTE: &str = "cluster_uid";
 
 /// What a database records about its cluster.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ClusterBinding {
+pub(crate) struct ClusterBinding {
     /// `None` in a database that is new, or that an older release wrote.
     pub(super) uid: Option<ClusterIdentity>,
     /// The database has never seen a log, so it belongs to no cluster yet.
@@ -38,6 +38,14 @@ pub(super) struct ClusterBinding {
 }
 
 impl ClusterBinding {
+    /// What is known without opening the database, from the `cache` beside it.
+    pub(crate) fn from_cache(cache: Option<&ClusterCache>) -> Self {
+        match cache {
+            Some(cache) => Self { uid: cache.manifest.cluster_uid(), has_entries: true, ..Self::default() },
+            None => Self { is_unused: true, ..Self::default() },
+        }
+    }
+
     /// Reads what `db` records about its cluster.
     pub(super) fn of(db: &localdb::Writer) -> Result<Self, StartError> {
         let parse = |note: Vec<u8>| String::from_utf8_lossy(&note).parse();

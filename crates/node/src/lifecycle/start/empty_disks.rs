@@ -1,6 +1,6 @@
 //! A cluster that comes back from its bucket with empty disks.
 
-use super::facts::BucketView;
+use super::fit::BucketView;
 use super::owner::survey_cluster;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::handle::Node;

@@ -1,20 +1,20 @@
 //! Reads the bucket, and turns what it holds into the facts of a start (R11, R13). Nothing here changes the cluster.
 
 use super::database::ClusterBinding;
+use super::fit::{BucketView, Fit, check_not_removed};
 use super::owner::OwnerCheck;
-use super::plan::{Bucket, Disk, Facts, Owner, Registered};
+use super::plan::{Bucket, Disk, Facts, Owner, Registered, Wait};
 use crate::cluster::cache::ClusterCache;
-use crate::cluster::guard::{Mismatch, position};
+use crate::cluster::guard::Mismatch;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::registrations::keeps_name;
 use crate::error::StartError;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::log::term_starts::TermStart;
-use crate::membership::name_of;
 use crate::refusal::{Refusal, StartFailure};
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, ClusterIdentity, Incarnation, LogIndex, Term};
+use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::log::ObjectLog;
@@ -27,29 +27,6 @@ use tokio::time::Instant;
 
 /// How long a running Primary gets to upload the entries of a superseded database (R30).
 const UPLOAD_WAIT: Duration = Duration::from_secs(5);
-
-/// The bucket's control objects.
-pub(super) struct BucketView {
-    pub(super) manifest: Option<ClusterManifest>,
-    pub(super) uid: Option<ClusterIdentity>,
-    pub(super) registrations: Vec<Registration>,
-}
-
-impl BucketView {
-    pub(super) async fn read(store: &ManifestStore) -> Result<Self, StartError> {
-        // A refill or a move writes the manifest last (R28), so what is read after it is no older.
-        let manifest = store.read().await?;
-        let (uid, registrations) = futures::try_join!(store.read_identity(), store.registrations())?;
-        Ok(Self { manifest, uid, registrations })
-    }
-
-    /// Whether `database` is a voter, holds the log that a recovery kept, or is registered, under any node's name.
-    fn names_database(&self, database: Incarnation) -> bool {
-        let mut voters = self.manifest.iter().flat_map(|manifest| manifest.voters.iter().chain(&manifest.kept));
-        voters.any(|voter| voter.incarnation == database)
-            || self.registrations.iter().any(|registration| registration.incarnation == database)
-    }
-}
 
 /// The term that the cluster's last recovery from quorum loss began.
 fn recovery_term(manifest: &ClusterManifest) -> Option<Term> {
@@ -64,7 +41,13 @@ pub(super) struct Assessment {
 
 impl Assessment {
     pub(super) fn new(disk: Disk) -> Self {
-        let facts = Facts { disk, bucket: Bucket::Usable, registered: Registered::Current, owner: Owner::Unknown };
+        let facts = Facts {
+            disk,
+            bucket: Bucket::Usable,
+            registered: Registered::Current,
+            owner: Owner::Unknown,
+            wait: Wait::Unlimited,
+        };
         Self { facts, obstacle: None }
     }
 
@@ -129,12 +112,25 @@ pub(super) struct StartChecks<'a> {
 }
 
 impl StartChecks<'_> {
+    pub(super) fn fit(&self) -> Fit<'_> {
+        let config = &self.settings.config;
+        Fit {
+            data_dir: &config.data_dir,
+            cluster_id: &config.cluster_id,
+            joins_by_itself: self.settings.member.is_none(),
+            store: self.store,
+            log: &self.log,
+            cache: self.cache,
+            database: self.identity.as_ref().map(|identity| identity.incarnation),
+            binding: self.binding,
+        }
+    }
+
     /// Checks the database against the bucket, fills in `facts`, and fails at the first obstacle.
     pub(super) async fn gather(&self, view: &BucketView, facts: &mut Facts) -> Result<(), StartFailure> {
         let node_id = &self.settings.config.node_id;
         let registration = view.registrations.iter().find(|registration| registration.node_id == *node_id);
-        self.check_identity(view, registration)?;
-        self.check_complete(view).await?;
+        self.fit().check(view, registration).await?;
 
         // A superseded database will be quarantined, which must lose no committed write.
         facts.registered = self.judge(registration, view.manifest.as_ref())?;
@@ -146,7 +142,7 @@ impl StartChecks<'_> {
         // A probe writes, so it follows the checks that this is the right store. Each store needs the slow, full probe
         // once.
         let data = &**self.log.bucket();
-        if self.last_registered_in_this_bucket() {
+        if self.fit().last_registered_in_this_bucket() {
             probe::probe_for_restart(data).await?;
         } else {
             probe::probe(data).await?;
@@ -166,16 +162,6 @@ impl StartChecks<'_> {
         Ok(())
     }
 
-    fn last_registered_in_this_bucket(&self) -> bool {
-        self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket))
-    }
-
-    /// R31: whether the cluster has moved to this bucket since this node last read a manifest.
-    pub(super) fn has_moved_here(&self, view: &BucketView) -> bool {
-        let manifests = view.manifest.as_ref().zip(self.cache);
-        manifests.is_some_and(|(stored, cache)| stored.moves() > cache.manifest.moves())
-    }
-
     /// Whether an operator has recovered the cluster from quorum loss since this node last ran, and left its database
     /// no vote.
     fn was_declared_lost(&self, view: &BucketView) -> bool {
@@ -193,9 +179,7 @@ impl StartChecks<'_> {
         manifest: Option<&ClusterManifest>,
     ) -> Result<Registered, StartFailure> {
         let Some(registration) = registration else { return Ok(Registered::Current) };
-        if registration.is_removed() {
-            return Err(Refusal::Removed(name_of(registration)).into());
-        }
+        check_not_removed(registration)?;
 
         // A damaged database has no identity to compare, and a database that this start created has no past.
         let Some(identity) = &self.identity else { return Ok(Registered::Current) };
@@ -228,122 +212,11 @@ impl StartChecks<'_> {
         keeps_name(manifest, &self.settings.config.node_id, identity.incarnation)
     }
 
-    /// R13: refuses a database that has seen the log of another cluster than the bucket's. Passes if either side has no
-    /// cluster identity yet.
-    pub(super) fn check_same_cluster(&self, bucket_identity: Option<ClusterIdentity>) -> Result<(), StartFailure> {
-        let (Some(database_identity), Some(bucket_identity)) = (self.binding.uid, bucket_identity) else {
-            return Ok(());
-        };
-        if database_identity == bucket_identity || rules::fits_any_cluster(self.binding.is_unused) {
-            return Ok(());
-        }
-
-        let config = &self.settings.config;
-        let refusal = Refusal::OtherCluster {
-            data_dir: config.data_dir.clone(),
-            store: self.store.location(),
-            name: config.cluster_id.clone(),
-            own: database_identity,
-            found: bucket_identity,
-        };
-        Err(refusal.into())
-    }
-
-    /// Refuses a database with entries that the bucket does not know (R13). The bucket may hold another cluster's
-    /// entries with the same indexes and terms, and log matching would confuse the two. `registration` is stored under
-    /// this node's name.
-    fn check_identity(&self, view: &BucketView, registration: Option<&Registration>) -> Result<(), StartFailure> {
-        self.check_same_cluster(view.uid)?;
-
-        // Neither a damaged database, which has no identity, nor an empty log can be confused with another cluster's.
-        let Some(identity) = &self.identity else { return Ok(()) };
-        if !self.binding.has_entries {
-            return Ok(());
-        }
-
-        // A stopped cluster has no Primary to write a lost registration again. But its log in the bucket is complete,
-        // and no vote depends on this database, so the node's own record of having registered there is enough.
-        // The manifest shows the stop, because the registrations that `rules::is_cluster_stopped` needs may be lost.
-        let has_no_voters = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
-        let is_member_of_stopped_cluster = has_no_voters && self.last_registered_in_this_bucket();
-        // The destination of a move has only the registrations that the Primary knew of. Those include every member that an
-        // operator has added, so a member of etcd mode that is missing there was removed.
-        let joins_by_itself = self.settings.member.is_none();
-        let is_member_of_moved_cluster = joins_by_itself && rules::is_own_destination(self.has_moved_here(view));
-        let is_member = registration.is_some() || is_member_of_stopped_cluster || is_member_of_moved_cluster;
-
-        // `check_same_cluster` has refused cluster identities that differ.
-        let is_same_cluster = self.binding.uid.is_some() && view.uid.is_some();
-        if is_same_cluster && is_member {
-            return Ok(());
-        }
-
-        // The node may have had another name, or only its registration is gone.
-        if view.names_database(identity.incarnation) {
-            return Ok(());
-        }
-
-        let config = &self.settings.config;
-        let data_dir = config.data_dir.clone();
-        let name = config.cluster_id.clone();
-        Err(Refusal::UnknownDatabase { data_dir, store: self.store.location(), name }.into())
-    }
-
-    /// Refuses a bucket that is an incomplete or outdated copy. Only a database that has seen a log has anything to
-    /// compare.
-    async fn check_complete(&self, view: &BucketView) -> Result<(), StartFailure> {
-        if self.binding.is_unused {
-            self.check_not_partial_copy(view).await
-        } else {
-            self.check_not_moved_to_old_copy(view).await
-        }
-    }
-
-    /// Refuses a bucket that has held a log, but has neither a manifest nor an elector lock. A bucket that still has
-    /// the lock has merely lost its manifest.
-    async fn check_not_partial_copy(&self, view: &BucketView) -> Result<(), StartFailure> {
-        if view.manifest.is_some() {
-            return Ok(());
-        }
-
-        // The lock is read last, because a cluster that is being created writes its lock before its log.
-        let has_held_log = self.store.reach().is_some() || self.has_chunk(ChunkSeq(1)).await?;
-        if has_held_log && self.store.read_lock().await?.is_none() {
-            return Err(Refusal::IncompleteCopy { store: self.store.location() }.into());
-        }
-        Ok(())
-    }
-
-    /// Only the bucket in which the node last registered is refilled after a loss (R28). So a bucket at any other
-    /// location must have the newest manifest and the last chunk that the database knows.
-    async fn check_not_moved_to_old_copy(&self, view: &BucketView) -> Result<(), StartFailure> {
-        if self.last_registered_in_this_bucket() {
-            return Ok(());
-        }
-
-        // Without a record of the earlier location, nothing shows that the location has changed.
-        let Some(cache) = self.cache else { return Ok(()) };
-
-        // R31: the destination of a move begins without chunks.
-        if self.has_moved_here(view) {
-            return Ok(());
-        }
-
-        let Some(before) = cache.own().and_then(Registration::probed_location) else { return Ok(()) };
-
-        let has_current_manifest =
-            view.manifest.as_ref().is_some_and(|stored| position(stored) >= position(&cache.manifest));
-        if has_current_manifest && self.has_chunk(self.binding.uploaded).await? {
-            return Ok(());
-        }
-        Err(Refusal::MovedToOldCopy { store: self.store.location(), before }.into())
-    }
-
     /// Refuses a bucket that lacks the last chunk that the database knows to be uploaded. Such an old copy has old
     /// registrations too, and must not make a current database look superseded.
     async fn check_not_older(&self) -> Result<(), StartFailure> {
         let uploaded = self.binding.uploaded;
-        if self.has_chunk(uploaded).await? {
+        if self.fit().has_chunk(uploaded).await? {
             return Ok(());
         }
 
@@ -421,10 +294,5 @@ impl StartChecks<'_> {
         // Copies of the disks can elect a term's number again, so the first entries of the terms must match too (R22).
         let starts_differently = |local: &TermStart| local.index == entry.index && *local != TermStart::of(entry);
         has_later_term || replaces_last_committed || self.term_starts.iter().any(starts_differently)
-    }
-
-    /// Whether the object log extends to this chunk. Chunks count from 1, so every log extends to 0.
-    async fn has_chunk(&self, seq: ChunkSeq) -> Result<bool, StartError> {
-        Ok(seq.0 == 0 || self.log.anything_after(ChunkSeq(seq.0 - 1)).await?)
     }
 }

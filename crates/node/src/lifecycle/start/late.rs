@@ -1,7 +1,8 @@
 //! Registers a node that runs from its disk alone, once the plan of a start allows it (R11).
 
 use super::database::{ClusterBinding, report_backup};
-use super::facts::{Assessment, BucketView, StartChecks};
+use super::facts::{Assessment, StartChecks};
+use super::fit::BucketView;
 use super::owner::OwnerCheck;
 use super::plan::{Disk, Owner, StartPlan};
 use super::register::LocalWrites;
@@ -101,14 +102,14 @@ impl LateRegistration {
                     Ok(()) => assessment.facts.owner = Owner::Absent,
                     Err(failure) => assessment.record(failure, store)?,
                 },
-                StartPlan::FromDisk | StartPlan::Wait => return Err(assessment.into_obstacle()),
+                StartPlan::FromDisk | StartPlan::Wait | StartPlan::ReadAgain => return Err(assessment.into_obstacle()),
                 StartPlan::Rebuild => {
                     report_backup();
                     let why = "its boot counter is behind its registration".to_owned();
                     driver.end(Unavailable::LeaderChanged, Ended::Rebuild(why));
                     return Ok(());
                 }
-                StartPlan::Refuse => {
+                StartPlan::Refuse | StartPlan::RefuseUpgrade => {
                     driver.halt(assessment.into_obstacle().to_string());
                     return Ok(());
                 }

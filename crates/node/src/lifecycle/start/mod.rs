@@ -1,6 +1,6 @@
 //! From a data directory and a bucket to a running node.
 //!
-//! A process first asks the running members whether it is a copy or uses the wrong store, which the bucket alone cannot show
+//! Once it has [prepared](super::prepare) its machine, a process asks the running members whether it is a copy or uses the wrong store, which the bucket alone cannot show
 //! ([`ask_members`]). It then reads its disk and the bucket ([`facts`]), and one function decides what to do ([`plan`]).
 //! [`attempt`] carries that out, and decides again whenever a step changes a fact. The usual outcome is a registration
 //! ([`register`]), by which peers admit the process. A node that cannot use its bucket may run from its disk instead, and
@@ -14,6 +14,7 @@ mod empty_disks;
 pub(crate) mod etcd_restore;
 mod facts;
 mod first_elections;
+pub(crate) mod fit;
 mod former_vote;
 mod late;
 mod older_nodes;

@@ -2,7 +2,7 @@
 //!
 //! A registration is no evidence of life, because a node that is killed never marks its own as stopped.
 
-use super::facts::BucketView;
+use super::fit::BucketView;
 use super::owner::{POLL_INTERVAL, challenge_lock};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::lifecycle::settings::NodeSettings;

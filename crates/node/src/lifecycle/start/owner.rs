@@ -3,7 +3,8 @@
 //! This protects availability only. An owner that is paused or cut off from everything is replaced, and R11 keeps the
 //! cluster safe.
 
-use super::facts::{BucketView, StartChecks};
+use super::facts::StartChecks;
+use super::fit::BucketView;
 use super::plan::Owner;
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::ClusterCache;

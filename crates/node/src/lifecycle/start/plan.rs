@@ -52,12 +52,24 @@ pub(super) enum Owner {
     Connected,
 }
 
+/// How this process waits for the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// It gives up at a deadline, because it expects to start from its disk.
+    Limited,
+    Unlimited,
+    /// The bucket needs a refill, but the cluster is below this release's feature level. No node of this release can then
+    /// start from its disk.
+    Futile,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
     pub(super) disk: Disk,
     pub(super) bucket: Bucket,
     pub(super) registered: Registered,
     pub(super) owner: Owner,
+    pub(super) wait: Wait,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +82,12 @@ pub(super) enum StartPlan {
     Challenge,
     /// Quarantine the database, and decide again with a new one.
     Rebuild,
+    /// Read the bucket once more without a deadline, and decide again.
+    ReadAgain,
     Wait,
     Refuse,
+    /// Refuse, because only the earlier release can refill the bucket.
+    RefuseUpgrade,
 }
 
 impl Facts {
@@ -92,7 +108,12 @@ impl Facts {
             (Bucket::Silent, Disk::Replica) if is_current => StartPlan::FromDisk,
             // For a node that depends on the bucket, rejected requests most likely mean a mistake in its settings.
             (Bucket::Refusing, _) => StartPlan::Refuse,
-            (Bucket::Silent | Bucket::Changed, _) => StartPlan::Wait,
+            // Only the bucket can tell what becomes of this database.
+            (Bucket::Silent | Bucket::Changed, _) => match self.wait {
+                Wait::Limited => StartPlan::ReadAgain,
+                Wait::Unlimited => StartPlan::Wait,
+                Wait::Futile => StartPlan::RefuseUpgrade,
+            },
         }
     }
 
@@ -123,7 +144,7 @@ mod tests {
             for bucket in [Bucket::Usable, Bucket::Silent, Bucket::Refusing, Bucket::Changed, Bucket::Wrong] {
                 for registered in [Registered::Current, Registered::Superseded, Registered::Removed] {
                     let owners = [Owner::Absent, Owner::Unknown, Owner::Suspected, Owner::Remote, Owner::Connected];
-                    all.extend(owners.map(|owner| Facts { disk, bucket, registered, owner }));
+                    all.extend(owners.map(|owner| Facts { disk, bucket, registered, owner, wait: Wait::Unlimited }));
                 }
             }
         }
@@ -132,6 +153,17 @@ mod tests {
 
     fn word(value: &dyn std::fmt::Debug) -> String {
         format!("{value:?}").to_lowercase()
+    }
+
+    #[test]
+    fn the_kind_of_wait_changes_only_a_plan_to_wait() {
+        for facts in all_facts() {
+            let plans = [Wait::Limited, Wait::Futile].map(|wait| Facts { wait, ..facts }.plan());
+            match facts.plan() {
+                StartPlan::Wait => assert_eq!(plans, [StartPlan::ReadAgain, StartPlan::RefuseUpgrade]),
+                other => assert_eq!(plans, [other; 2]),
+            }
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Registration, which a process must complete before it may use the bucket (R11).
 
 use super::database::{ClusterBinding, Database};
-use super::facts::{BucketView, StartChecks};
+use super::facts::StartChecks;
+use super::fit::BucketView;
 use super::plan::Registered;
 use super::{former_vote, owner};
 use crate::cluster::cache::ClusterCache;

@@ -71,7 +71,7 @@ pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings)
                 }
                 // A member reaches the bucket, and can resume the cluster there. This node makes way, unless it may
                 // already have begun a term that the bucket does not show.
-                Err(RehearsalFailure::Registered(_)) if !has_promised_since_stop() => {
+                Err(CannotResume::Registered(_)) if !has_promised_since_stop() => {
                     may_resume = false;
                     *node.registry.resumes_from.lock() = None;
                     continue;
@@ -99,7 +99,7 @@ pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings)
 }
 
 #[derive(Debug, thiserror::Error)]
-enum RehearsalFailure {
+enum CannotResume {
     #[error("start {0} with its data directory, and with the same replication.keep_vote_on_stop as this member")]
     Missing(String),
     #[error("{0} has been in a later term than this node, so only the bucket can tell where the log ends")]
@@ -114,7 +114,7 @@ enum RehearsalFailure {
 /// promised.
 ///
 /// R21: every member must respond that it is unregistered, has `keep_vote_on_stop`, and has not served since the stop.
-async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), RehearsalFailure> {
+async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), CannotResume> {
     let me = &node.registry.me;
     let own_disk = node.driver.disk_state();
     let registrations = node.registry.known_registrations();
@@ -128,14 +128,14 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
 
     let is_still_stopped = |disk: &DiskState| rules::is_still_stopped(disk, &own_disk, manifest.term);
     if !is_still_stopped(&own_disk) {
-        return Err(RehearsalFailure::Later("this database".to_owned()));
+        return Err(CannotResume::Later("this database".to_owned()));
     }
 
     // A registered member reaches the bucket, and could resume the cluster there at the same time.
     let is_registered_member =
         |peer: &&Description| !peer.unregistered && peer.cluster_uid == node.registry.store.cluster_uid();
     if let Some(peer) = responses.iter().find(is_registered_member) {
-        return Err(RehearsalFailure::Registered(peer.node_id.to_string()));
+        return Err(CannotResume::Registered(peer.node_id.to_string()));
     }
 
     let mut voters = vec![me.voter()];
@@ -144,10 +144,10 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
         // A member reports its disk only if it is unregistered and has `keep_vote_on_stop`.
         let response = responses.iter().find(|peer| peer.incarnation == other.incarnation);
         let Some(disk) = response.and_then(|peer| peer.disk) else {
-            return Err(RehearsalFailure::Missing(name_of(other)));
+            return Err(CannotResume::Missing(name_of(other)));
         };
         if !is_still_stopped(&disk) {
-            return Err(RehearsalFailure::Later(name_of(other)));
+            return Err(CannotResume::Later(name_of(other)));
         }
 
         promised = promised.max(disk.promised);
@@ -164,7 +164,7 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     let Manifest { quorum, copies_min, recovered, config_version, .. } = *manifest;
     let voters_can_commit = QuorumRule::new(voters.len(), quorum, copies_min).commit.is_some();
     if !voters_can_commit {
-        return Err(RehearsalFailure::NoQuorum);
+        return Err(CannotResume::NoQuorum);
     }
     Ok((Delegation { voters, quorum, copies_min, recovered, config_version }, promised))
 }

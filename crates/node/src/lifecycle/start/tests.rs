@@ -322,7 +322,7 @@ async fn a_start_that_sees_a_refilled_manifest_sees_the_registrations_too() {
         }
     };
     let store = ManifestStore::new(faulty);
-    let (view, ()) = tokio::join!(facts::BucketView::read(&store), refill);
+    let (view, ()) = tokio::join!(fit::BucketView::read(&store), refill);
 
     let view = view.expect("read");
     assert_eq!((view.manifest.is_some(), view.registrations.len()), (true, 1));

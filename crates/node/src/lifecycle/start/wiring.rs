@@ -119,7 +119,7 @@ impl Node {
         }
 
         if let Some(start) = settings.rehearsal.clone() {
-            let rehearsals = rehearsal::task::run(node.clone(), start, buckets.clone(), settings.peers.clone());
+            let rehearsals = rehearsal::run(node.clone(), start, buckets.clone(), settings.peers.clone());
             host.spawn_until_stop("rehearsal", rehearsals);
         }
 

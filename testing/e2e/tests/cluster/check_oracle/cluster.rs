@@ -4,7 +4,7 @@ use super::setup::{MEMBERS, Setup, VALID_UNTIL};
 use super::step::set_mode_of_directories;
 use crate::cluster::etcd_mode::pki::Ca;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Client, Server, http, retry};
+use netsy_e2e::{Client, Kind, Server, http, retry};
 use netsy_fakestore::{Dialect, FakeStore};
 use serde_json::Value;
 use std::fs;
@@ -81,7 +81,7 @@ impl Cluster {
     /// Runs `netsy status` with these `flags`. It tries the member `asked` first.
     pub fn verdict(&self, asked: usize, flags: &[&str]) -> Verdict {
         let endpoints: Vec<_> = (0..MEMBERS).map(|offset| self.url((asked + offset) % MEMBERS)).collect();
-        let mut command = Command::new(self.servers[asked].binary());
+        let mut command = Command::new(Kind::Netsy.binary());
         command.arg("status").args(flags).arg("--endpoints").arg(endpoints.join(","));
         command.arg("--cacert").arg(self.ca.cert());
         command.arg("--cert").arg(&self.credentials.0).arg("--key").arg(&self.credentials.1);
@@ -174,7 +174,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for server in &mut self.servers {
             server.kill();
-            set_mode_of_directories(&server.data_dir(), 0o700);
+            set_mode_of_directories(server.data_dir().parent().unwrap(), 0o700);
         }
         set_mode_of_directories(self.bucket.path(), 0o700);
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(90);
 /// What remains of a wait once a member has logged a symptom. A symptom alone is no failure, because netsy may cope.
 const PATIENCE_AFTER_SYMPTOM: Duration = Duration::from_secs(15);
-const SYMPTOMS: [&str; 7] = [
+const SYMPTOMS: [&str; 8] = [
     "peer_connection_refused",
     "peer_refused",
     "invalid peer certificate",
@@ -20,6 +20,7 @@ const SYMPTOMS: [&str; 7] = [
     "upload_refused",
     "needs the wrapping key",
     "Permission denied",
+    "NOSPACE",
 ];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is ready and fails this many new connections in a row does not serve its clients.
@@ -86,6 +87,7 @@ impl Drill {
     /// Starts the member, and waits until it serves clients and has its vote.
     async fn start(&mut self, cluster: &mut Cluster, member: usize) -> Outcome {
         let log_start = cluster.log(member).len();
+        require(cluster.servers[member].binary().exists(), &format!("{} has no executable", name(member)))?;
         cluster.servers[member].spawn();
         self.down = None;
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::{fmt, fs};
 
 const OTHER_WRAPPING_KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
+const OTHER_HOST: &str = "127.0.0.2";
 const GARBAGE: &str = "{ garbled";
 
 /// Events take place in this order, so that the check can be seen to recover before a fault is added.
@@ -108,6 +109,8 @@ impl<'a> Catalog<'a> {
                 catalog.certificate_faults();
                 catalog.settings_faults();
                 catalog.store_faults();
+                catalog.etcd_path_faults();
+                catalog.etcd_address_faults();
             }
         }
 
@@ -118,6 +121,7 @@ impl<'a> Catalog<'a> {
     }
 
     fn file_faults(&mut self) {
+        self.add("executable removed", "", [self.rename("netsy", "netsy.old")]);
         for name in self.files() {
             self.add("file deleted", &name, [Step::Delete(self.path(&name))]);
             self.add("file garbled", &name, [self.write(&name, GARBAGE)]);
@@ -155,6 +159,12 @@ impl<'a> Catalog<'a> {
         let garbage = Step::Write(database.clone(), GARBAGE.repeat(999).into());
         self.add("database replaced by garbage", "", [destroy, wal, garbage]);
 
+        let lock = data.join("LOCK");
+        let directory = Step::CreateDirectory { path: lock.clone(), source: None };
+        self.add("lock file replaced by a directory", "", [Step::Destroy(lock.clone()), directory]);
+        self.add("lock file's permissions", "", [Step::Mode(lock, 0o400)]);
+        self.add("data directory's permissions", "no listing", [Step::Mode(data.clone(), 0o300)]);
+
         for (subject, directory_mode, file_mode) in [("no access", 0o000, 0o000), ("read-only", 0o500, 0o400)] {
             self.add("data directory's permissions", subject, [Step::Mode(data.clone(), directory_mode)]);
             self.add("database's permissions", subject, [Step::Mode(database.clone(), file_mode)]);
@@ -168,7 +178,7 @@ impl<'a> Catalog<'a> {
         for stem in self.cluster.setup.stems() {
             self.add("certificate expired", stem, self.key_pair(stem, ca, HOST, 2020, member));
             self.add("certificate from another CA", stem, self.key_pair(stem, &other_ca, HOST, VALID_UNTIL, member));
-            self.add("certificate for another host", stem, self.key_pair(stem, ca, "127.0.0.2", VALID_UNTIL, member));
+            self.add("certificate for another host", stem, self.key_pair(stem, ca, OTHER_HOST, VALID_UNTIL, member));
             if self.cluster.setup.is_server {
                 let others = self.key_pair(stem, ca, HOST, VALID_UNTIL, self.other_member());
                 self.add("certificate of another member", stem, others);
@@ -205,6 +215,53 @@ impl<'a> Catalog<'a> {
         }
     }
 
+    /// Faults in the paths that only etcd's settings can name.
+    fn etcd_path_faults(&mut self) {
+        if self.cluster.setup.is_server {
+            return;
+        }
+
+        let log = self.path("logs/etcd.log");
+        let rotate = self.rename("logs/etcd.log", "logs/etcd.log.1");
+        let directory = |path: PathBuf| Step::CreateDirectory { path, source: None };
+        self.add("log file's permissions", "", [Step::Mode(log.clone(), 0o400)]);
+        self.add("log file replaced by a directory", "", [rotate.clone(), directory(log)]);
+        self.add("log directory read-only after a rotation", "", [rotate, Step::Mode(self.path("logs"), 0o500)]);
+        self.add("log directory renamed", "", [self.rename("logs", "logs.old")]);
+
+        self.add("socket's directory renamed", "", [self.rename("run", "run.old")]);
+        self.add("socket's directory read-only", "", [Step::Mode(self.path("run"), 0o500)]);
+
+        let snap = directory(self.path("data/member/snap"));
+        let lift_fence = self.rename("data/member", "data/fence");
+        self.add("etcd's files return", "database", [lift_fence, snap, self.write("data/member/snap/db", GARBAGE)]);
+        let no_access = Step::Mode(self.path("wal"), 0o000);
+        self.add("WAL directory unreadable", "", [directory(self.path("wal")), no_access]);
+
+        let quota = format!("quota-backend-bytes: 1000\n{}", self.read("etcd.yaml"));
+        self.add("settings have a quota below the size", "", [self.write("etcd.yaml", quota)]);
+    }
+
+    fn etcd_address_faults(&mut self) {
+        if self.cluster.setup.is_server {
+            return;
+        }
+
+        let server = &self.cluster.servers[self.member];
+        let client = server.address().to_string();
+        let peer = server.peer_address().to_string();
+        for (subject, address) in [("clients", &client), ("peers", &peer)] {
+            let shared = self.edit("etcd.yaml", server.health_address(), address);
+            self.add("settings give the metrics another listener's port", subject, [shared]);
+        }
+
+        for (key, address) in [("listen-client-urls", &client), ("listen-peer-urls", &peer)] {
+            self.set("settings listen on another host", key, &format!("https://{}", address.replace(HOST, OTHER_HOST)));
+        }
+        self.set("settings advertise another scheme", "advertise-client-urls", &format!("http://{client}"));
+        self.set("settings name an address of no interface", "listen-metrics-urls", "http://203.0.113.77:1");
+    }
+
     fn store_faults(&mut self) {
         if self.cluster.setup.has_file_store {
             let bucket = self.cluster.bucket.path().to_owned();
@@ -238,6 +295,7 @@ impl<'a> Catalog<'a> {
             self.add("CA file gains a CA", stem, [self.write(&ca_file, self.read(&ca_file) + &other_ca)]);
         }
 
+        self.add("lock file deleted", "", [Step::Destroy(self.path("data/LOCK"))]);
         self.add("stray file in the data directory", "", [self.write("data/notes.txt", "notes")]);
         self.add("settings gain a comment", "cluster.jsonc", [self.edit("cluster.jsonc", "{", "// A comment.\n{")]);
         let threshold = self.edit("cluster.jsonc", "{", "{ \"slow_request_threshold\": \"1s\",");
@@ -254,7 +312,14 @@ impl<'a> Catalog<'a> {
         {
             self.add(kind, "etcd.yaml", [self.write("etcd.yaml", format!("{line}\n{}", self.read("etcd.yaml")))]);
         }
-        let rename = Step::Rename { from: self.path("peer-ca.crt"), to: self.path("renamed.crt") };
+
+        self.add("log file rotated", "", [self.rename("logs/etcd.log", "logs/etcd.log.1")]);
+        self.add("socket deleted", "", [Step::Destroy(self.path("run/etcd.sock"))]);
+        let quota = format!("quota-backend-bytes: 1000000000\n{}", self.read("etcd.yaml"));
+        self.add("settings lower the quota above the size", "", [self.write("etcd.yaml", quota)]);
+        self.add("settings move the socket", "", [self.edit("etcd.yaml", "run/etcd.sock", "run/other.sock")]);
+
+        let rename = self.rename("peer-ca.crt", "renamed.crt");
         self.add("settings follow a renamed file", "", [rename, self.edit("etcd.yaml", "peer-ca.crt", "renamed.crt")]);
     }
 
@@ -302,6 +367,10 @@ impl<'a> Catalog<'a> {
 
     fn write(&self, name: &str, contents: impl Into<Vec<u8>>) -> Step {
         Step::Write(self.path(name), contents.into())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> Step {
+        Step::Rename { from: self.path(from), to: self.path(to) }
     }
 
     fn edit(&self, name: &str, old: &str, new: &str) -> Step {

@@ -5,6 +5,7 @@ use netsy_e2e::random::Random;
 use netsy_e2e::{Options, Server};
 use netsy_fakestore::{BUCKET, FakeStore};
 use serde_json::{Value, json};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
@@ -77,6 +78,9 @@ impl Setup {
         let initial_cluster = servers.iter().enumerate().map(peer).collect::<Vec<_>>().join(",");
         for (member, server) in servers.iter_mut().enumerate() {
             self.write_certificates(server, member, ca);
+            let executable = file(server, "netsy");
+            symlink(server.binary(), &executable).unwrap();
+            server.set_binary(&executable).unwrap();
             fs::write(file(server, "cluster.jsonc"), format!("{:#}\n", self.cluster_file(fake, bucket))).unwrap();
 
             server.options_mut().env = self.variables(server, member, fake);
@@ -172,10 +176,17 @@ fn server_flags(server: &Server, member: usize) -> Vec<String> {
 
 /// Writes etcd's configuration file, and returns the flag that names it.
 fn etcd_flags(server: &Server, member: usize, initial_cluster: &str) -> Vec<String> {
+    for directory in ["logs", "run"] {
+        fs::create_dir(file(server, directory)).unwrap();
+    }
+
+    // The socket's path is relative to the member's working directory, because an absolute one may be too long.
     let mut lines = vec![
         format!("name: {}", name(member)),
         format!("data-dir: {}", server.data_dir().display()),
-        format!("listen-client-urls: https://{}", server.address()),
+        format!("wal-dir: {}", file(server, "wal").display()),
+        format!("log-outputs: [stderr, {}]", file(server, "logs/etcd.log").display()),
+        format!("listen-client-urls: https://{},unixs://run/etcd.sock", server.address()),
         format!("advertise-client-urls: https://{}", server.address()),
         format!("listen-peer-urls: https://{}", server.peer_address()),
         format!("initial-advertise-peer-urls: https://{}", server.peer_address()),

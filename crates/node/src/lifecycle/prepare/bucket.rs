@@ -1,12 +1,16 @@
 //! Opens the bucket again, with the credentials and wrapping keys that are on disk now, and uses it as a start does.
 
 use super::files::{check_writable, is_same_directory};
-use super::{NextStart, RehearsalFailure, Running};
+use super::{NextStart, Running, StepFailure};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::guard::{ClaimState, position};
-use crate::cluster::name::{accepts_name, restore_accepts_name};
+use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name};
 use crate::host::blocking;
+use crate::lifecycle::start::database::ClusterBinding;
+use crate::lifecycle::start::fit::{BucketView, Fit, check_name, check_not_removed};
+use crate::refusal::{Refusal, StartFailure};
 use crate::telemetry::rehearsals::Step;
 use netsy_bucket::control::claim::Claim;
 use netsy_bucket::control::manifest::ClusterManifest;
@@ -14,10 +18,12 @@ use netsy_bucket::control::manifest::JsonObject;
 use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::control::process::bucket_location;
 use netsy_bucket::encryption::Keyring;
+use netsy_bucket::log::ObjectLog;
 use netsy_localdb::LocalDb;
 use netsy_objects::probe::AccessCheck;
 use netsy_objects::{Bucket, BucketConfig, layout};
 use std::fmt::Display;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -34,14 +40,14 @@ enum Content {
     Manifest(Box<ClusterManifest>),
 }
 
-pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), RehearsalFailure> {
+pub(in crate::lifecycle) async fn check(next: &NextStart, running: Option<&Running>) -> Result<(), StepFailure> {
     let is_unchanged = running.is_some_and(|running| next.storage == running.started.storage);
     let mut outcome = take_steps(next, running, is_unchanged).await;
 
     let Some(running) = running else { return outcome };
-    if let Err(obstacle @ RehearsalFailure { step: Step::Bucket, .. }) = &mut outcome {
+    if let Err(failure @ StepFailure { step: Step::Bucket, .. }) = &mut outcome {
         // The next start may get the new bucket from its environment, which no rehearsal sees.
-        obstacle.blocks_restart &= !(is_unchanged && is_leaving_bucket(running));
+        failure.blocks_restart &= !(is_unchanged && is_leaving_bucket(running));
         // A start from the disk needs the data key too.
         check_known_key(next, running).await?;
     }
@@ -49,7 +55,7 @@ pub(super) async fn check(next: &NextStart, running: Option<&Running>) -> Result
 }
 
 /// Whether the settings or the files have changed in a way that only a request can judge.
-pub(super) async fn is_in_doubt(next: &NextStart, running: &Running) -> bool {
+pub(in crate::lifecycle) async fn is_in_doubt(next: &NextStart, running: &Running) -> bool {
     next.storage != running.started.storage
         || running.node.components.metrics.store.has_unusable_credentials_file()
         || check_known_key(next, running).await.is_err()
@@ -60,22 +66,19 @@ fn is_leaving_bucket(running: &Running) -> bool {
     registry.pending_move().is_some() || registry.store.guard.mismatch().is_some_and(|mismatch| mismatch.is_move())
 }
 
-fn failed(error: impl Display) -> RehearsalFailure {
-    RehearsalFailure::new(Step::Bucket, error)
+fn failed(error: impl Display) -> StepFailure {
+    StepFailure::new(Step::Bucket, error)
 }
 
-async fn take_steps(next: &NextStart, running: Option<&Running>, is_unchanged: bool) -> Result<(), RehearsalFailure> {
+async fn take_steps(next: &NextStart, running: Option<&Running>, is_unchanged: bool) -> Result<(), StepFailure> {
     let deadline = Instant::now() + TIMEOUT;
-    let late =
-        |_| RehearsalFailure { blocks_restart: !is_unchanged, ..failed(format!("no response within {TIMEOUT:?}")) };
+    let late = |_| StepFailure { blocks_restart: !is_unchanged, ..failed(format!("no response within {TIMEOUT:?}")) };
 
     let (found, is_store_up) = tokio::join!(timeout_at(deadline, find_cluster(next, running)), responds(running));
     // This is no outage if the running node gets a response. It then relies on something that a restart would lose, such as
     // credentials that it has cached.
-    let unless_outage = |obstacle: RehearsalFailure| RehearsalFailure {
-        blocks_restart: obstacle.blocks_restart || is_store_up,
-        ..obstacle
-    };
+    let unless_outage =
+        |failure: StepFailure| StepFailure { blocks_restart: failure.blocks_restart || is_store_up, ..failure };
     let Some((bucket, content)) = found.map_err(late).flatten().map_err(unless_outage)? else { return Ok(()) };
 
     timeout_at(deadline, use_bucket(bucket, content, next, running)).await.map_err(late)?
@@ -92,7 +95,7 @@ async fn responds(running: Option<&Running>) -> bool {
 async fn find_cluster(
     next: &NextStart,
     running: Option<&Running>,
-) -> Result<Option<(Arc<dyn Bucket>, Content)>, RehearsalFailure> {
+) -> Result<Option<(Arc<dyn Bucket>, Content)>, StepFailure> {
     // Taken before the read, so that a newer manifest does not make the bucket look old.
     let known = running.and_then(|running| running.node.components.registry.store.newest());
     let cache = if running.is_none() { read_cache(next).await } else { None };
@@ -103,18 +106,17 @@ async fn find_cluster(
     };
 
     // A voter starts from its disk while the bucket that it has used does not respond.
-    let content = read(&*bucket).await.map_err(|(is_outage, obstacle)| RehearsalFailure {
-        blocks_restart: !(is_outage && is_own_bucket),
-        ..obstacle
+    let object = bucket.get(layout::CLUSTER).await.map_err(|error| {
+        let is_own_outage = error.is_retryable() && is_own_bucket;
+        StepFailure { blocks_restart: !is_own_outage, ..failed(error) }
     })?;
+    let content = object.map_or(Ok(Content::Nothing), |object| decode(&object.bytes))?;
+
     match running {
         // The node compares that bucket with what it knows by itself, and repairs it (R19).
         Some(_) if is_own_bucket => {}
         Some(running) => check_new_location(&content, known.as_ref(), running, &*bucket)?,
-        None => {
-            check_name(&content, next)?;
-            cache.map_or(Ok(()), |cache| check_database(&content, &cache, &*bucket))?;
-        }
+        None => check_for_stopped_node(&content, next, cache.as_ref(), &bucket).await?,
     }
     Ok(Some((bucket, content)))
 }
@@ -125,7 +127,7 @@ async fn use_bucket(
     content: Content,
     next: &NextStart,
     running: Option<&Running>,
-) -> Result<(), RehearsalFailure> {
+) -> Result<(), StepFailure> {
     match next.storage.as_ref().filter(|storage| storage.directory().is_some()) {
         None => check_access(&*bucket, next, running).await?,
         // Files would belong to this user, who need not be the node's. And an empty directory may be a mount point.
@@ -138,18 +140,14 @@ async fn use_bucket(
             let keyring = Keyring::new(next.keys.clone(), bucket);
             encryption::admit(&keyring, Some(&manifest))
                 .await
-                .map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error))
+                .map_err(|error| StepFailure::new(Step::WrappingKeys, error))
         }
         (_, Some(running)) => check_known_key(next, running).await,
         (_, None) => Ok(()),
     }
 }
 
-async fn check_access(
-    bucket: &dyn Bucket,
-    next: &NextStart,
-    running: Option<&Running>,
-) -> Result<(), RehearsalFailure> {
+async fn check_access(bucket: &dyn Bucket, next: &NextStart, running: Option<&Running>) -> Result<(), StepFailure> {
     let once = AccessCheck::default();
     let Err(denied) = running.map_or(&once, |running| &running.access).run(bucket).await else { return Ok(()) };
 
@@ -169,7 +167,7 @@ async fn open(
     next: &NextStart,
     has_cluster: bool,
     running: Option<&Running>,
-) -> Result<Option<Arc<dyn Bucket>>, RehearsalFailure> {
+) -> Result<Option<Arc<dyn Bucket>>, StepFailure> {
     let Some(storage) = &next.storage else { return Ok(running.map(|running| running.buckets.control.clone())) };
     let Some(directory) = storage.directory() else { return open_writable(storage).await.map(Some) };
 
@@ -179,7 +177,7 @@ async fn open(
         netsy_objects::open_read_only(storage)
             .await
             .map(Some)
-            .map_err(|error| RehearsalFailure::private(Step::Bucket, error))
+            .map_err(|error| StepFailure::private(Step::Bucket, error))
     } else if has_cluster {
         Err(failed(format!("{} does not exist: correct the settings, or mount it", directory.display())))
     } else {
@@ -187,10 +185,9 @@ async fn open(
     }
 }
 
-async fn open_writable(storage: &BucketConfig) -> Result<Arc<dyn Bucket>, RehearsalFailure> {
+async fn open_writable(storage: &BucketConfig) -> Result<Arc<dyn Bucket>, StepFailure> {
     let impatient = BucketConfig { retry_max_age: storage.retry_max_age.min(RETRY_AGE_MAX), ..storage.clone() };
-    let buckets =
-        netsy_objects::open(&impatient).await.map_err(|error| RehearsalFailure::private(Step::Bucket, error))?;
+    let buckets = netsy_objects::open(&impatient).await.map_err(|error| StepFailure::private(Step::Bucket, error))?;
     Ok(buckets.control)
 }
 
@@ -205,20 +202,16 @@ async fn is_in_use(bucket: &dyn Bucket, next: &NextStart, running: &Running) -> 
     bucket.describe() == own.describe() && bucket.endpoint() == own.endpoint()
 }
 
-/// The error also says whether the store is unavailable, as opposed to refusing the request.
-async fn read(bucket: &dyn Bucket) -> Result<Content, (bool, RehearsalFailure)> {
-    let object = bucket.get(layout::CLUSTER).await.map_err(|error| (error.is_retryable(), failed(error)))?;
-    let Some(object) = object else { return Ok(Content::Nothing) };
-    if let Ok(claim) = Claim::from_json(&object.bytes) {
+fn decode(json: &[u8]) -> Result<Content, StepFailure> {
+    if let Ok(claim) = Claim::from_json(json) {
         return Ok(Content::Claim(claim));
     }
 
-    match ClusterObject::decode(&object.bytes) {
-        Ok(ClusterObject::Manifest(manifest)) => Ok(Content::Manifest(manifest)),
-        Ok(ClusterObject::Placeholder(placeholder)) => {
-            Err((false, failed(format!("no node starts on {}: {}", layout::CLUSTER, placeholder.refusal()))))
+    match ClusterObject::decode(json).map_err(failed)? {
+        ClusterObject::Manifest(manifest) => Ok(Content::Manifest(manifest)),
+        ClusterObject::Placeholder(placeholder) => {
+            Err(failed(format!("no node starts on {}: {}", layout::CLUSTER, placeholder.refusal())))
         }
-        Err(error) => Err((false, failed(error))),
     }
 }
 
@@ -228,7 +221,7 @@ fn check_new_location(
     known: Option<&ClusterManifest>,
     running: &Running,
     bucket: &dyn Bucket,
-) -> Result<(), RehearsalFailure> {
+) -> Result<(), StepFailure> {
     let store = &running.node.components.registry.store;
     let is_clusters = match content {
         Content::Nothing => false,
@@ -248,18 +241,73 @@ fn check_new_location(
     if is_clusters { Ok(()) } else { Err(lacks_cluster(bucket)) }
 }
 
-/// R13, R28: a database starts only with a bucket of its own cluster, or with the one that it last used if that is empty.
-fn check_database(content: &Content, cache: &ClusterCache, bucket: &dyn Bucket) -> Result<(), RehearsalFailure> {
-    let is_own = |found| cache.manifest.cluster_uid().zip(found).is_none_or(|(own, found)| own == found);
-    let fits = match content {
-        Content::Nothing => cache.is_from(bucket),
-        Content::Claim(claim) => is_own(Some(claim.cluster_uid)),
-        Content::Manifest(manifest) => is_own(manifest.cluster_uid()),
-    };
-    if fits { Ok(()) } else { Err(lacks_cluster(bucket)) }
+/// Judges the bucket as a start does, by what the `cache` knows of the database.
+async fn check_for_stopped_node(
+    content: &Content,
+    next: &NextStart,
+    cache: Option<&ClusterCache>,
+    bucket: &Arc<dyn Bucket>,
+) -> Result<(), StepFailure> {
+    match content {
+        // R28: the node refills the bucket that it last used.
+        Content::Nothing if cache.is_some_and(|cache| cache.is_from(&**bucket)) => Ok(()),
+        Content::Claim(claim) => check_claim(claim, next, cache, &**bucket),
+        Content::Manifest(manifest) if let Some(destination) = manifest.moved_to() => {
+            Err(failed(Refusal::BucketMoved { store: bucket.describe(), url: destination.url.clone() }))
+        }
+        Content::Nothing | Content::Manifest(_) => check_fit(next, cache, bucket).await.map_err(failed),
+    }
 }
 
-fn lacks_cluster(bucket: &dyn Bucket) -> RehearsalFailure {
+async fn check_fit(
+    next: &NextStart,
+    cache: Option<&ClusterCache>,
+    bucket: &Arc<dyn Bucket>,
+) -> Result<(), StartFailure> {
+    let store = ManifestStore::new(bucket.clone());
+    let view = BucketView::read(&store).await?;
+
+    // A start adopts the name of its database's cluster, or else the bucket's, if that cluster accepts the configured name.
+    let known = cache.map(|cache| &cache.manifest).or(view.manifest.as_ref());
+    let configured = next.cluster_id.as_deref();
+    let adopted = known.filter(|manifest| configured.is_none_or(|name| accepts_name(manifest, name)));
+    let cluster_id =
+        adopted.map(|manifest| manifest.cluster_id.as_str()).or(configured).unwrap_or(DEFAULT_CLUSTER_NAME);
+    check_name(&view, cluster_id)?;
+
+    let fit = Fit {
+        data_dir: next.data_dir.as_deref().unwrap_or(Path::new("")),
+        cluster_id,
+        joins_by_itself: next.member.is_none(),
+        store: &store,
+        log: &ObjectLog::new(store.keyring.attach(bucket.clone()), cluster_id),
+        cache,
+        database: cache.and_then(ClusterCache::own).map(|own| own.incarnation),
+        binding: ClusterBinding::from_cache(cache),
+    };
+    let registration = view.registrations.iter().find(|stored| cache.is_some_and(|own| own.node_id == stored.node_id));
+    fit.check(&view, registration).await?;
+    registration.map_or(Ok(()), check_not_removed)
+}
+
+/// Fails if another cluster is moving to the bucket (R31).
+fn check_claim(
+    claim: &Claim,
+    next: &NextStart,
+    cache: Option<&ClusterCache>,
+    bucket: &dyn Bucket,
+) -> Result<(), StepFailure> {
+    // A claim does not say whether a restore has named its cluster.
+    if next.cluster_id.as_ref().is_some_and(|name| !restore_accepts_name(&claim.cluster_id, name)) {
+        let name = &claim.cluster_id;
+        return Err(failed(format!("cluster {name:?} is moving to this bucket: correct cluster_id, or use another")));
+    }
+
+    let own = cache.and_then(|cache| cache.manifest.cluster_uid());
+    if own.is_none_or(|own| own == claim.cluster_uid) { Ok(()) } else { Err(lacks_cluster(bucket)) }
+}
+
+fn lacks_cluster(bucket: &dyn Bucket) -> StepFailure {
     let location = bucket_location(bucket.describe(), &bucket.endpoint());
     failed(format!(
         "the settings now name {location}, which does not hold this node's cluster: change them back, or first run `netsy \
@@ -267,33 +315,14 @@ fn lacks_cluster(bucket: &dyn Bucket) -> RehearsalFailure {
     ))
 }
 
-/// Fails if the bucket holds a cluster of another name, or one that has left it.
-fn check_name(content: &Content, next: &NextStart) -> Result<(), RehearsalFailure> {
-    match (content, &next.cluster_id) {
-        (Content::Manifest(manifest), _) if let Some(destination) = manifest.moved_to() => {
-            Err(failed(format!("the cluster has moved from this bucket to {}: name that one", destination.url)))
-        }
-        (Content::Manifest(manifest), Some(name)) if !accepts_name(manifest, name) => Err(failed(format!(
-            "the bucket holds cluster {:?}, but cluster_id is {name:?}: correct cluster_id, or use another bucket or prefix",
-            manifest.cluster_id
-        ))),
-        // A claim does not say whether a restore has named its cluster.
-        (Content::Claim(claim), Some(name)) if !restore_accepts_name(&claim.cluster_id, name) => Err(failed(format!(
-            "cluster {:?} is moving to this bucket: correct cluster_id, or use another",
-            claim.cluster_id
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// Tries the wrapping keys on the data key that the node has cached. Sends no request.
-async fn check_known_key(next: &NextStart, running: &Running) -> Result<(), RehearsalFailure> {
+async fn check_known_key(next: &NextStart, running: &Running) -> Result<(), StepFailure> {
     let store = &running.node.components.registry.store;
     if let Some(manifest) = store.newest() {
         encryption::check_requirement(&next.keys, &manifest)
-            .map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error))?;
+            .map_err(|error| StepFailure::new(Step::WrappingKeys, error))?;
     }
 
     let Some(data_key) = store.keyring.current_object() else { return Ok(()) };
-    next.keys.check_offline(&data_key).await.map_err(|error| RehearsalFailure::new(Step::WrappingKeys, error.reason))
+    next.keys.check_offline(&data_key).await.map_err(|error| StepFailure::new(Step::WrappingKeys, error.reason))
 }
