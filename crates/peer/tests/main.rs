@@ -1,5 +1,6 @@
 //! The integration tests, in one binary because each binary is compiled and linked on its own.
 
+mod engine_fixtures;
 mod etcd_certificates;
 mod etcd_tls;
 mod fixtures;
