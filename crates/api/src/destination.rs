@@ -3,8 +3,6 @@
 use crate::ids::Nonce;
 use serde::{Deserialize, Serialize};
 
-pub use crate::generated::netsy::moving as wire;
-
 /// The bucket of one of a cluster's moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destination {

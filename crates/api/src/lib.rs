@@ -53,9 +53,6 @@ mod generated {
         pub mod engine {
             include!("../generated/netsy.engine.rs");
         }
-        pub mod moving {
-            include!("../generated/netsy.moving.rs");
-        }
         pub mod operator {
             include!("../generated/netsy.operator.rs");
         }

@@ -1,11 +1,11 @@
-//! Encodes the messages and records of R15 to R17 (`Delegating` in `netsy/engine.proto`) and of R31 (`netsy/moving.proto`).
+//! Encodes the messages and records of R15 to R17, by which the voters elect, and of R31, by which a cluster moves.
 
 use crate::engine_wire::{
     InvalidMessage, bad, incarnation_from_wire, incarnation_to_wire, node_id, number_from_wire, process_from_wire,
     process_to_wire, run_from_wire, run_to_wire, session_from_wire, session_to_wire, term_from_wire,
 };
 use bytes::Bytes;
-use netsy_api::destination::{Destination, wire as moving};
+use netsy_api::destination::Destination;
 use netsy_api::engine as wire;
 use netsy_api::ids::Nonce;
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, PrimaryState};
@@ -13,14 +13,13 @@ use netsy_protocol::manifest::Recovered;
 use netsy_protocol::quorum::Voter;
 use netsy_protocol::reconcile::Run;
 use prost::Message as _;
-use wire::delegating::Kind;
+use wire::message::Kind;
 
-/// Encodes a message for the channel that also carries [`engine_wire`](crate::engine_wire)'s.
-pub fn encode(message: &DelegationMessage) -> Bytes {
+pub(crate) fn to_message(message: &DelegationMessage) -> wire::Message {
     let kind = match message {
-        DelegationMessage::Store(record) => Kind::Store(to_wire(record)),
+        DelegationMessage::Store(record) => Kind::StoreDelegation(to_wire(record)),
         DelegationMessage::Stored { term, number, incarnation, reaches_bucket } => {
-            Kind::Stored(wire::DelegationStored {
+            Kind::DelegationStored(wire::DelegationStored {
                 term: term.0,
                 number: *number,
                 incarnation: incarnation_to_wire(*incarnation),
@@ -44,11 +43,10 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
         }
         DelegationMessage::PromiseRequest { election, term, record } => {
             let record = Some(to_wire(record));
-            Kind::PromiseRequest(wire::VoterPromiseRequest { election: *election, term: term.0, record })
+            Kind::VoterPromiseRequest(wire::VoterPromiseRequest { election: *election, term: term.0, record })
         }
         &DelegationMessage::ElectorRequest { election, term, moves } => {
-            let elector_request = Some(moving::ElectorPromiseRequest { election, term: term.0, moves });
-            return moving::Moving { elector_request, destination: None }.encode_to_vec().into();
+            Kind::ElectorPromiseRequest(wire::ElectorPromiseRequest { election, term: term.0, moves })
         }
         DelegationMessage::Won { term, session, record } => {
             Kind::Won(wire::Won { term: term.0, session: session_to_wire(*session), record: Some(to_wire(record)) })
@@ -56,18 +54,16 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
         DelegationMessage::Trusted { term, session } => {
             Kind::Trusted(wire::Trusted { term: term.0, session: session_to_wire(*session) })
         }
-        DelegationMessage::Rest(process) => {
-            let leave = Some(wire::Leave { process: Some(process_to_wire(process)) });
-            return wire::Resting { leave, left: None, keeps_vote: true }.encode_to_vec().into();
-        }
-        DelegationMessage::Rests(process) => {
-            let left = Some(wire::Left { process: Some(process_to_wire(process)) });
-            return wire::Resting { leave: None, left, keeps_vote: true }.encode_to_vec().into();
-        }
+        DelegationMessage::Rest(process) => Kind::Leave(wire::Leave { process: Some(process_to_wire(process)) }),
+        DelegationMessage::Rests(process) => Kind::Left(wire::Left { process: Some(process_to_wire(process)) }),
     };
 
-    let delegating = wire::Delegating { kind: Some(kind) }.encode_to_vec();
-    [delegating, record_in(message).map(encode_destination).unwrap_or_default()].concat().into()
+    wire::Message {
+        kind: Some(kind),
+        keeps_vote: matches!(message, DelegationMessage::Rest(_) | DelegationMessage::Rests(_)),
+        confirmed_term: 0,
+        destination: record_in(message).and_then(destination_to_wire),
+    }
 }
 
 fn record_in(message: &DelegationMessage) -> Option<&DelegationRecord> {
@@ -85,22 +81,21 @@ fn record_in(message: &DelegationMessage) -> Option<&DelegationRecord> {
     }
 }
 
-/// Fails if `bytes` are not a valid delegation message.
-pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
-    let moving = moving::Moving::decode(bytes.clone()).map_err(|error| bad(error.to_string()))?;
-    if let Some(m) = moving.elector_request {
-        let term = term_from_wire(m.term)?;
-        return Ok(DelegationMessage::ElectorRequest { election: m.election, term, moves: m.moves });
-    }
-
-    let message = wire::Delegating::decode(bytes).map_err(|error| bad(error.to_string()))?;
+/// `destination` belongs to the record in the message.
+pub(crate) fn from_kind(
+    kind: Kind,
+    destination: Option<wire::Destination>,
+) -> Result<DelegationMessage, InvalidMessage> {
     let required = |record: Option<_>| {
         let record = record.ok_or_else(|| bad("a delegation record is missing"))?;
-        from_wire(record, moving.destination)
+        from_wire(wire::DelegationRecord { destination, ..record })
     };
-    Ok(match message.kind.ok_or_else(|| bad("of unknown kind"))? {
-        Kind::Store(record) => DelegationMessage::Store(required(Some(record))?),
-        Kind::Stored(m) => DelegationMessage::Stored {
+    Ok(match kind {
+        Kind::ElectorPromiseRequest(m) => {
+            DelegationMessage::ElectorRequest { election: m.election, term: term_from_wire(m.term)?, moves: m.moves }
+        }
+        Kind::StoreDelegation(record) => DelegationMessage::Store(required(Some(record))?),
+        Kind::DelegationStored(m) => DelegationMessage::Stored {
             term: term_from_wire(m.term)?,
             number: m.number,
             incarnation: incarnation_from_wire(&m.incarnation)?,
@@ -119,7 +114,7 @@ pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
                 None => PrimaryState::Lost,
             },
         },
-        Kind::PromiseRequest(m) => DelegationMessage::PromiseRequest {
+        Kind::VoterPromiseRequest(m) => DelegationMessage::PromiseRequest {
             election: m.election,
             term: term_from_wire(m.term)?,
             record: required(m.record)?,
@@ -132,28 +127,18 @@ pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
         Kind::Trusted(m) => {
             DelegationMessage::Trusted { term: term_from_wire(m.term)?, session: session_from_wire(&m.session)? }
         }
+        _ => return Err(bad("of an unexpected kind")),
     })
-}
-
-/// `None` if `bytes` are an ordinary `Leave` or `Left`, or invalid.
-pub(crate) fn decode_resting(bytes: Bytes) -> Option<DelegationMessage> {
-    let message = wire::Resting::decode(bytes).ok().filter(|message| message.keeps_vote)?;
-    match (message.leave, message.left) {
-        (Some(leave), _) => process_from_wire(leave.process).ok().map(DelegationMessage::Rest),
-        (None, left) => process_from_wire(left?.process).ok().map(DelegationMessage::Rests),
-    }
 }
 
 /// Encodes a record for the local database.
 pub fn encode_record(record: &DelegationRecord) -> Vec<u8> {
-    [to_wire(record).encode_to_vec(), encode_destination(record)].concat()
+    wire::DelegationRecord { destination: destination_to_wire(record), ..to_wire(record) }.encode_to_vec()
 }
 
 /// The inverse of [`encode_record`]. No bytes are the record of a node that has seen none.
 pub fn decode_record(bytes: &[u8]) -> Result<DelegationRecord, InvalidMessage> {
-    let record = wire::DelegationRecord::decode(bytes).map_err(|error| bad(error.to_string()))?;
-    let moving = moving::Moving::decode(bytes).map_err(|error| bad(error.to_string()))?;
-    from_wire(record, moving.destination)
+    from_wire(wire::DelegationRecord::decode(bytes).map_err(|error| bad(error.to_string()))?)
 }
 
 fn to_wire(record: &DelegationRecord) -> wire::DelegationRecord {
@@ -168,32 +153,27 @@ fn to_wire(record: &DelegationRecord) -> wire::DelegationRecord {
         recovered: delegation.recovered.map(|r| run_to_wire(Run { term: r.term, last_index: r.index })),
         config_version: delegation.config_version,
     });
-    wire::DelegationRecord { term: record.term.0, number: record.number, delegation }
+    wire::DelegationRecord { term: record.term.0, number: record.number, delegation, destination: None }
 }
 
-/// Empty if the cluster has never moved.
-fn encode_destination(record: &DelegationRecord) -> Vec<u8> {
-    let destination = record.destination.as_ref().map(|destination| moving::Destination {
+fn destination_to_wire(record: &DelegationRecord) -> Option<wire::Destination> {
+    record.destination.as_ref().map(|destination| wire::Destination {
         number: destination.number,
         claim: Bytes::copy_from_slice(&destination.claim.0.to_be_bytes()),
         url: destination.url.clone(),
-    });
-    moving::Moving { elector_request: None, destination }.encode_to_vec()
+    })
 }
 
-fn from_wire(
-    record: wire::DelegationRecord,
-    destination: Option<moving::Destination>,
-) -> Result<DelegationRecord, InvalidMessage> {
+fn from_wire(record: wire::DelegationRecord) -> Result<DelegationRecord, InvalidMessage> {
     Ok(DelegationRecord {
         term: term_from_wire(record.term)?,
         number: number_from_wire("a record's number", record.number)?,
         delegation: record.delegation.map(delegation_from_wire).transpose()?,
-        destination: destination.map(destination_from_wire).transpose()?,
+        destination: record.destination.map(destination_from_wire).transpose()?,
     })
 }
 
-fn destination_from_wire(destination: moving::Destination) -> Result<Destination, InvalidMessage> {
+fn destination_from_wire(destination: wire::Destination) -> Result<Destination, InvalidMessage> {
     let claim = <[u8; 16]>::try_from(&destination.claim[..]).map_err(|_| bad("a claim is not 16 bytes"))?;
     Ok(Destination {
         number: number_from_wire("a move's number", destination.number)?,
@@ -252,37 +232,6 @@ mod tests {
         for (stored, record) in all {
             assert_eq!(encode_record(&record), stored);
             assert_eq!(decode_record(stored), Ok(record));
-        }
-    }
-
-    fn every_message(record: &DelegationRecord) -> [DelegationMessage; 10] {
-        let record = || record.clone();
-        let term = Term(7);
-        let session = Session(8);
-        let incarnation = Incarnation(7);
-        let polled = |primary| DelegationMessage::Polled { record: record(), incarnation, promised: term, primary };
-        [
-            DelegationMessage::Store(record()),
-            DelegationMessage::Stored { term, number: 2, incarnation, reaches_bucket: true },
-            DelegationMessage::Poll(record()),
-            polled(PrimaryState::Heard(Term(5), process())),
-            polled(PrimaryState::Electing),
-            polled(PrimaryState::Lost),
-            DelegationMessage::PromiseRequest { election: u64::MAX, term, record: record() },
-            DelegationMessage::ElectorRequest { election: 1, term, moves: 2 },
-            DelegationMessage::Won { term, session, record: record() },
-            DelegationMessage::Trusted { term, session },
-        ]
-    }
-
-    #[test]
-    fn every_message_is_decoded_as_itself_and_as_nothing_else() {
-        let moved = DelegationRecord { destination: Some(destination()), ..record() };
-        for message in [DelegationRecord::default(), record(), moved].iter().flat_map(every_message) {
-            let bytes = encode(&message);
-            assert!(crate::engine_wire::decode(bytes.clone()).is_err(), "{message:?}");
-            assert!(crate::witness_wire::decode(bytes.clone()).is_err(), "{message:?}");
-            assert_eq!(crate::message_wire::decode(bytes), Ok(message.into()));
         }
     }
 }

@@ -24,12 +24,12 @@ pub(crate) fn bad(what: impl Into<String>) -> InvalidMessage {
 }
 
 /// Encodes a message.
-pub fn encode(message: &Message) -> Bytes {
-    wire::Message { kind: Some(to_kind(message)) }.encode_to_vec().into()
+pub(crate) fn encode(message: &Message) -> Bytes {
+    wire::Message { kind: Some(to_kind(message)), ..Default::default() }.encode_to_vec().into()
 }
 
 /// Decodes a message. Fails if it is invalid or unknown to this version.
-pub fn decode(bytes: Bytes) -> Result<Message, InvalidMessage> {
+pub(crate) fn decode(bytes: Bytes) -> Result<Message, InvalidMessage> {
     let message = wire::Message::decode(bytes).map_err(|e| bad(e.to_string()))?;
     from_kind(message.kind.ok_or_else(|| bad("of unknown kind"))?)
 }
@@ -111,7 +111,7 @@ fn node_ids(texts: Vec<String>) -> Result<Vec<NodeId>, InvalidMessage> {
     texts.into_iter().map(node_id).collect()
 }
 
-fn to_kind(message: &Message) -> Kind {
+pub(crate) fn to_kind(message: &Message) -> Kind {
     match message {
         Message::Beat(beat) => Kind::ElectorBeat(beat_to_wire(beat)),
         Message::Report(report) => Kind::NodeReport(report_to_wire(report)),
@@ -178,7 +178,7 @@ fn to_kind(message: &Message) -> Kind {
     }
 }
 
-fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
+pub(crate) fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
     Ok(match kind {
         Kind::ElectorBeat(beat) => Message::Beat(beat_from_wire(beat)?),
         Kind::NodeReport(report) => Message::Report(report_from_wire(report)?),
@@ -232,6 +232,7 @@ fn from_kind(kind: Kind) -> Result<Message, InvalidMessage> {
         Kind::ReadIndexRefused(m) => Message::ReadIndexRefused { id: m.id },
         Kind::Leave(m) => Message::Leave { process: process_from_wire(m.process)? },
         Kind::Left(m) => Message::Left { process: process_from_wire(m.process)? },
+        _ => return Err(bad("of an unexpected kind")),
     })
 }
 
@@ -498,9 +499,10 @@ mod tests {
             }
         }
         assert!(decode(Bytes::new()).is_err());
-        let nobody = wire::Message { kind: Some(Kind::Leave(wire::Leave { process: None })) };
+        let nobody = wire::Message { kind: Some(Kind::Leave(wire::Leave { process: None })), ..Default::default() };
         assert!(decode(nobody.encode_to_vec().into()).is_err());
         let unknown = wire::HandOver { reason: 99, ..Default::default() };
-        assert!(decode(wire::Message { kind: Some(Kind::HandOver(unknown)) }.encode_to_vec().into()).is_err());
+        let transfer = wire::Message { kind: Some(Kind::HandOver(unknown)), ..Default::default() };
+        assert!(decode(transfer.encode_to_vec().into()).is_err());
     }
 }

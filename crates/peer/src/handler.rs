@@ -157,7 +157,7 @@ pub trait Handler: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// Handles an engine message, which [`engine_wire`](crate::engine_wire) or [`witness_wire`](crate::witness_wire)
+    /// Handles an engine message, which [`message_wire`](crate::message_wire)
     /// decodes. The messages of one connection arrive in order.
     fn engine(&self, from: &Arc<Remote>, message: Bytes);
 

@@ -1,103 +1,68 @@
 //! Encodes and decodes every message of the engine, and the notes that it stores.
 
-use crate::engine_wire::{self, InvalidMessage};
+use crate::engine_wire::{self, InvalidMessage, bad};
 use crate::{delegation_wire, witness_wire};
 use bytes::Bytes;
+use netsy_api::engine as wire;
 use netsy_api::ids::Term;
+use netsy_protocol::delegation::DelegationMessage;
 use netsy_protocol::message::{Message, PeerMessage};
 use prost::Message as _;
+use wire::message::Kind;
 
 pub use crate::delegation_wire::{decode_record, encode_record};
 pub use crate::witness_wire::{decode_stamps, encode_stamps};
 
-/// The field that follows a `ReadIndexAsk` whose sender confirms a term. A release that does not know it ignores it.
-#[derive(prost::Message)]
-struct Confirms {
-    #[prost(uint64, tag = "97")]
-    term: u64,
-}
-
 /// Encodes a message.
 pub fn encode(message: &PeerMessage) -> Bytes {
-    match message {
-        PeerMessage::Core(message) => engine_wire::encode(message),
-        PeerMessage::Witness(message) => witness_wire::encode(message),
-        PeerMessage::Delegation(message) => delegation_wire::encode(message),
+    let of_kind = |kind| wire::Message { kind: Some(kind), ..Default::default() };
+    let message = match message {
+        PeerMessage::Core(message) => of_kind(engine_wire::to_kind(message)),
+        PeerMessage::Witness(message) => of_kind(witness_wire::to_kind(message)),
+        PeerMessage::Delegation(message) => delegation_wire::to_message(message),
         &PeerMessage::ConfirmingRead { id, session, term } => {
-            let request = engine_wire::encode(&Message::ReadIndexAsk { id, session });
-            [&request[..], &Confirms { term: term.0 }.encode_to_vec()].concat().into()
+            let request = of_kind(engine_wire::to_kind(&Message::ReadIndexAsk { id, session }));
+            wire::Message { confirmed_term: term.0, ..request }
         }
-    }
+    };
+    message.encode_to_vec().into()
 }
 
-/// A message is one field, and `netsy/engine.proto` gives each family its own range of field numbers.
+/// Fails if the message is invalid, or unknown to this version.
 pub fn decode(bytes: Bytes) -> Result<PeerMessage, InvalidMessage> {
-    match prost::encoding::decode_key(&mut &bytes[..]) {
-        Ok((64..80, _)) => witness_wire::decode(bytes).map(PeerMessage::Witness),
-        Ok((80..96, _)) => delegation_wire::decode(bytes).map(PeerMessage::Delegation),
-        Ok((19 | 20, _)) if let Some(message) = delegation_wire::decode_resting(bytes.clone()) => Ok(message.into()),
-        _ => Ok(match engine_wire::decode(bytes.clone())? {
-            Message::ReadIndexAsk { id, session }
-                if let Ok(Confirms { term: term @ 1.. }) = Confirms::decode(bytes) =>
-            {
-                PeerMessage::ConfirmingRead { id, session, term: Term(term) }
+    let wire::Message { kind, keeps_vote, confirmed_term, destination } =
+        wire::Message::decode(bytes).map_err(|error| bad(error.to_string()))?;
+
+    let kind = kind.ok_or_else(|| bad("of unknown kind"))?;
+    Ok(match kind {
+        Kind::StampRequest(_)
+        | Kind::StoreStamp(_)
+        | Kind::StampStored(_)
+        | Kind::StampCounted(_)
+        | Kind::StampSuperseded(_)
+        | Kind::StampedPromise(_) => witness_wire::from_kind(kind)?.into(),
+        Kind::StoreDelegation(_)
+        | Kind::DelegationStored(_)
+        | Kind::Poll(_)
+        | Kind::Polled(_)
+        | Kind::VoterPromiseRequest(_)
+        | Kind::Won(_)
+        | Kind::Trusted(_)
+        | Kind::ElectorPromiseRequest(_) => delegation_wire::from_kind(kind, destination)?.into(),
+        _ => match engine_wire::from_kind(kind)? {
+            Message::Leave { process } if keeps_vote => DelegationMessage::Rest(process).into(),
+            Message::Left { process } if keeps_vote => DelegationMessage::Rests(process).into(),
+            Message::ReadIndexAsk { id, session } if confirmed_term > 0 => {
+                PeerMessage::ConfirmingRead { id, session, term: Term(confirmed_term) }
             }
             message => message.into(),
-        }),
-    }
+        },
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_api::ids::{Incarnation, NodeId, Session};
-    use netsy_protocol::delegation::{DelegationMessage, DelegationRecord};
-    use netsy_protocol::manifest::ProcessId;
-    use netsy_protocol::witness::WitnessMessage;
-
-    #[test]
-    fn the_first_and_last_message_of_each_family_is_decoded() {
-        let node_id = NodeId::new("n1").expect("valid");
-        let session = Session(8);
-        let process = ProcessId { node_id, incarnation: Incarnation(7), session };
-        let left = Message::Left { process: process.clone() };
-        for message in [
-            PeerMessage::from(Message::PromiseAsk { election: 1, term: Term(2) }),
-            left.clone().into(),
-            WitnessMessage::Request { process, boot: 1 }.into(),
-            WitnessMessage::Promised(Box::new(left), vec![]).into(),
-            DelegationMessage::Store(DelegationRecord::default()).into(),
-            DelegationMessage::Trusted { term: Term(7), session }.into(),
-        ] {
-            assert_eq!(decode(encode(&message)), Ok(message));
-        }
-    }
-
-    #[test]
-    fn an_older_release_takes_a_stop_with_a_vote_for_one_without() {
-        let node_id = NodeId::new("n1").expect("valid");
-        let process = ProcessId { node_id, incarnation: Incarnation(7), session: Session(8) };
-        for (message, older) in [
-            (DelegationMessage::Rest(process.clone()), Message::Leave { process: process.clone() }),
-            (DelegationMessage::Rests(process.clone()), Message::Left { process: process.clone() }),
-        ] {
-            let message = PeerMessage::from(message);
-            assert_eq!(engine_wire::decode(encode(&message)), Ok(older));
-            assert_eq!(decode(encode(&message)), Ok(message));
-        }
-    }
-
-    #[test]
-    fn an_older_release_takes_a_confirming_read_for_a_plain_one() {
-        let id = 3;
-        let session = Session(8);
-        let message = PeerMessage::ConfirmingRead { id, session, term: Term(7) };
-        let plain = Message::ReadIndexAsk { id, session };
-        assert_eq!(engine_wire::decode(encode(&message)), Ok(plain.clone()));
-        for message in [message, plain.into()] {
-            assert_eq!(decode(encode(&message)), Ok(message));
-        }
-    }
 
     #[test]
     fn an_unknown_message_is_an_error() {

@@ -1,64 +1,60 @@
-//! Encodes the witness messages and stamps of R11 (`Witnessing` in `netsy/engine.proto`).
+//! Encodes the witness messages and stamps of R11.
 
 use crate::engine_wire::{
     self, InvalidMessage, bad, incarnation_from_wire, incarnation_to_wire, node_id, process_from_wire, process_to_wire,
     session_from_wire, session_to_wire, term_from_wire,
 };
-use bytes::Bytes;
 use netsy_api::engine as wire;
 use netsy_protocol::quorum::Voter;
 use netsy_protocol::witness::{Stamp, WitnessMessage};
 use prost::Message as _;
-use wire::witnessing::Kind;
+use wire::message::Kind;
 
-/// Encodes a message for the channel that also carries [`engine_wire`]'s.
-pub fn encode(message: &WitnessMessage) -> Bytes {
-    let kind = match message {
+pub(crate) fn to_kind(message: &WitnessMessage) -> Kind {
+    match message {
         WitnessMessage::Request { process, boot } => {
-            Kind::Request(wire::StampRequest { process: Some(process_to_wire(process)), boot: *boot })
+            Kind::StampRequest(wire::StampRequest { process: Some(process_to_wire(process)), boot: *boot })
         }
-        WitnessMessage::Store { stamp, session, known } => Kind::Store(wire::StoreStamp {
+        WitnessMessage::Store { stamp, session, known } => Kind::StoreStamp(wire::StoreStamp {
             stamp: Some(to_wire(stamp)),
             session: session_to_wire(*session),
             known: Some(all_to_wire(known)),
         }),
-        WitnessMessage::Stored { stamp, witness, registered } => Kind::Stored(wire::StampStored {
+        WitnessMessage::Stored { stamp, witness, registered } => Kind::StampStored(wire::StampStored {
             stamp: Some(to_wire(stamp)),
             witness: Some(process_to_wire(witness)),
             registered: *registered,
         }),
-        WitnessMessage::Counted(stamp) => Kind::Counted(to_wire(stamp)),
-        WitnessMessage::Superseded(stamp) => Kind::Superseded(to_wire(stamp)),
-        WitnessMessage::Promised(promised, stamps) => Kind::Promised(wire::StampedPromise {
+        WitnessMessage::Counted(stamp) => Kind::StampCounted(to_wire(stamp)),
+        WitnessMessage::Superseded(stamp) => Kind::StampSuperseded(to_wire(stamp)),
+        WitnessMessage::Promised(promised, stamps) => Kind::StampedPromise(wire::StampedPromise {
             promised: engine_wire::encode(promised),
             stamps: Some(all_to_wire(stamps)),
         }),
-    };
-    wire::Witnessing { kind: Some(kind) }.encode_to_vec().into()
+    }
 }
 
-/// Fails if `bytes` are not a valid witness message.
-pub fn decode(bytes: Bytes) -> Result<WitnessMessage, InvalidMessage> {
-    let message = wire::Witnessing::decode(bytes).map_err(|error| bad(error.to_string()))?;
+pub(crate) fn from_kind(kind: Kind) -> Result<WitnessMessage, InvalidMessage> {
     let required = |stamp: Option<wire::Stamp>| from_wire(stamp.ok_or_else(|| bad("a stamp is missing"))?);
-    Ok(match message.kind.ok_or_else(|| bad("of unknown kind"))? {
-        Kind::Request(m) => WitnessMessage::Request { process: process_from_wire(m.process)?, boot: m.boot },
-        Kind::Store(m) => WitnessMessage::Store {
+    Ok(match kind {
+        Kind::StampRequest(m) => WitnessMessage::Request { process: process_from_wire(m.process)?, boot: m.boot },
+        Kind::StoreStamp(m) => WitnessMessage::Store {
             stamp: required(m.stamp)?,
             session: session_from_wire(&m.session)?,
             known: all_from_wire(m.known.unwrap_or_default())?,
         },
-        Kind::Stored(m) => WitnessMessage::Stored {
+        Kind::StampStored(m) => WitnessMessage::Stored {
             stamp: required(m.stamp)?,
             witness: process_from_wire(m.witness)?,
             registered: m.registered,
         },
-        Kind::Counted(stamp) => WitnessMessage::Counted(from_wire(stamp)?),
-        Kind::Superseded(stamp) => WitnessMessage::Superseded(from_wire(stamp)?),
-        Kind::Promised(m) => WitnessMessage::Promised(
+        Kind::StampCounted(stamp) => WitnessMessage::Counted(from_wire(stamp)?),
+        Kind::StampSuperseded(stamp) => WitnessMessage::Superseded(from_wire(stamp)?),
+        Kind::StampedPromise(m) => WitnessMessage::Promised(
             Box::new(engine_wire::decode(m.promised)?),
             all_from_wire(m.stamps.unwrap_or_default())?,
         ),
+        _ => return Err(bad("of an unexpected kind")),
     })
 }
 

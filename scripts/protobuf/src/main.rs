@@ -11,12 +11,11 @@ const PROTO: &str = "crates/api/proto";
 const ETCD: [&str; 3] = ["etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
 /// With [`ETCD`], the files whose services tests call.
 const OTHER_SERVICES: [&str; 2] = ["grpc/health.proto", "netsy/operator.proto"];
-const OTHER_MESSAGES: [&str; 7] = [
+const OTHER_MESSAGES: [&str; 6] = [
     "netsy/file.proto",
     "netsy/legacy.proto",
     "netsy/peer.proto",
     "netsy/engine.proto",
-    "netsy/moving.proto",
     "netsy/plan.proto",
     "netsy/record.proto",
 ];
