@@ -647,8 +647,8 @@ pub mod token_keys {
         /// Seconds on the key's clock. No token that it verifies expires later.
         #[prost(uint64, tag = "2")]
         pub expires: u64,
-        /// The key's clock as this message is sent. It starts at the signer's Unix time, and never jumps. Releases up to
-        /// 0.5.0 omit it, and compare `expires` with their own Unix time.
+        /// The key's clock as this message is sent. It starts at the signer's Unix time, and never jumps. A key without it
+        /// is ignored.
         #[prost(uint64, optional, tag = "3")]
         pub clock_ms: ::core::option::Option<u64>,
     }

@@ -136,21 +136,18 @@ pub enum Refusal {
     )]
     LevelTooLow(FeatureLevel),
     #[error(
-        "{store} was emptied or rolled back, and this release needs the bucket to upgrade a cluster below feature level {min}: \
-         correct the bucket's location, or start the earlier release on every node until it has refilled the bucket, and \
-         then upgrade",
-        min = FeatureLevel::MIN
+        "{store} was emptied or rolled back, and this release needs the bucket to upgrade a cluster from before 0.6.0: correct \
+         the bucket's location, or start the earlier release on every node until it has refilled the bucket, and then upgrade"
     )]
     UpgradeNeedsBucket { store: String },
 
     // Another process is in the way.
     #[error(
-        "node {node} accepts at most feature level {level} and is running ({evidence}), but this release needs level {min}. \
-         Put the earlier binary back on this node, upgrade every node to 0.5.0, unset NETSY_FEATURE_LEVEL_MAX and wait for \
-         level {min}; or take a backup, stop every node, and then start this release (docs/upgrades.md)",
-        min = FeatureLevel::MIN
+        "node {node} runs netsy {version} ({evidence}), but this release runs only beside 0.6.0 or later. Put the earlier \
+         binary back on this node, and first upgrade every node to 0.6.0; or take a backup, stop every node, and then start \
+         this release (docs/upgrades.md)"
     )]
-    OlderNodeRuns { node: NodeId, level: FeatureLevel, evidence: &'static str },
+    OlderNodeRuns { node: NodeId, version: String, evidence: &'static str },
     #[error(
         "{data_dir} is a copy of the data directory of node {node}, which is running, so this process will not replace it. \
          For a further member, add one to the cluster, with its own name and an empty data directory; to move that member, \

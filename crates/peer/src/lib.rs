@@ -35,7 +35,7 @@ mod tasks;
 mod traffic;
 mod version;
 mod wire;
-pub mod witness_wire;
+mod witness_wire;
 
 pub use config::PeerConfig;
 pub use describe::{describe, probe};
@@ -46,4 +46,4 @@ pub use replicate::{
     EncodedEntries, FrameReceiver, FrameSender, FrameStream, PrimaryStream, ReplicaStream, append_frame, decode_entries,
 };
 pub use traffic::Traffic;
-pub use version::{VERSION_MAX, VERSION_MIN, Versions};
+pub use version::{VERSION_MAX, VERSION_MIN, Versions, is_too_old};

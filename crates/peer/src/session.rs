@@ -3,7 +3,7 @@
 use crate::error::{DialError, Lost};
 use crate::handler::{Handler, LocalNode, Remote};
 use crate::inbox::Inbox;
-use crate::version::{Versions, is_too_old};
+use crate::version::{Versions, is_too_old_software};
 use netsy_api::ids::{Incarnation, NodeId, Session};
 use netsy_api::peer::{Hello, Refusal, SessionFrame, Welcome, refusal, session_frame};
 use netsy_net::{Identity, Role};
@@ -64,7 +64,7 @@ pub(crate) fn validate_hello(
     let session = token(&hello.session).map(Session).ok_or_else(|| malformed("no session"))?;
 
     // A dialer drops the text of a `Version` refusal.
-    if is_too_old(&hello.software) {
+    if is_too_old_software(&hello.software) {
         return Err(refuse(refusal::Kind::Cluster, too_old(&node_id, &hello.software), software));
     }
     if hello.cluster_id != local.cluster_id {
@@ -105,7 +105,7 @@ pub(crate) fn validate_hello(
 
 fn too_old(node: &NodeId, software: &str) -> String {
     let software = escaped(software);
-    format!("{node} runs {software}, and its peer's release needs 0.5.0 or later: stop {node} and upgrade it")
+    format!("{node} runs {software}, and its peer's release needs 0.6.0 or later: stop {node} and upgrade it")
 }
 
 /// A peer's certificate is not for the node ID that the peer claims.
@@ -158,7 +158,7 @@ pub(crate) fn validate_welcome(
                 });
             }
 
-            if is_too_old(&welcome.software) {
+            if is_too_old_software(&welcome.software) {
                 let text = too_old(expected, &welcome.software);
                 return Err(DialError::Refused { address: address.to_owned(), stopping: false, text });
             }

@@ -7,16 +7,21 @@ pub const VERSION_MIN: u32 = 2;
 /// The newest version that this binary supports.
 pub const VERSION_MAX: u32 = 2;
 /// The major and the minor version of the oldest release that may be a peer.
-const RELEASE_MIN: (u64, u64) = (0, 5);
+const RELEASE_MIN: (u64, u64) = (0, 6);
 
-/// Whether `software`, such as `netsy 0.4.0`, is a release that cannot run at this binary's feature level. Those releases
-/// speak the same protocol, and their handshake has no level.
-pub(crate) fn is_too_old(software: &str) -> bool {
+/// Whether `version`, such as `0.5.0`, is a release beside which this binary cannot run. Those releases speak the same
+/// protocol.
+pub fn is_too_old(version: &str) -> bool {
     let release = || {
-        let mut numbers = software.strip_prefix("netsy ")?.split('.');
+        let mut numbers = version.split('.');
         Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
     };
     release().is_some_and(|release| release < RELEASE_MIN)
+}
+
+/// Like [`is_too_old`], for the `software` of a handshake, such as `netsy 0.5.0`.
+pub(crate) fn is_too_old_software(software: &str) -> bool {
+    software.strip_prefix("netsy ").is_some_and(is_too_old)
 }
 
 /// A range of protocol versions.
@@ -51,11 +56,11 @@ mod tests {
 
     #[test]
     fn releases_compare_by_their_numbers() {
-        for software in ["netsy 0.1.0", "netsy 0.2.0-dev", "netsy 0.4.9"] {
-            assert!(is_too_old(software), "{software}");
+        for software in ["netsy 0.1.0", "netsy 0.2.0-dev", "netsy 0.5.9"] {
+            assert!(is_too_old_software(software), "{software}");
         }
-        for software in ["netsy 0.5.0", "netsy 0.10.0", "netsy 1.0.0", "netsy 9", "another 0.1.0"] {
-            assert!(!is_too_old(software), "{software}");
+        for software in ["netsy 0.6.0", "netsy 0.10.0", "netsy 1.0.0", "netsy 9", "another 0.1.0"] {
+            assert!(!is_too_old_software(software), "{software}");
         }
     }
 

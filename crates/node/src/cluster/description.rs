@@ -49,10 +49,11 @@ pub(crate) struct Description {
     pub(crate) leads_under: Option<u64>,
     /// Set if the node is unregistered and has `keep_vote_on_stop`, so that it agrees to a start from the disks (R21).
     pub(crate) disk: Option<DiskState>,
-    /// The highest feature level that the node accepts. 0 from release 0.5.0.
+    /// The highest feature level that the node accepts. 0 from an older release, whose running nodes must still keep a
+    /// restore from replacing their cluster.
     #[serde(default)]
     pub(crate) feature_level_max: u32,
-    /// How often the cluster had moved when it began to use the node's bucket (R31). `None` from release 0.5.0.
+    /// How often the cluster had moved when it began to use the node's bucket (R31). `None` without a manifest.
     pub(crate) moves: Option<u64>,
 }
 

@@ -6,7 +6,7 @@
 
 use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
-use crate::host::clock::{boot_millis, unix_millis};
+use crate::host::clock::boot_millis;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -44,7 +44,7 @@ impl TokenKeys {
     /// The time on the clock of `key`, in seconds. `None` unless a node of this cluster has published the key, and it
     /// has not expired.
     pub fn clock(&self, key: &TokenKey) -> Option<u64> {
-        let now = Now::read();
+        let now = boot_millis();
         let lifetime = *self.known.lock().0.get(key)?;
         lifetime.seconds_left(now).map(|left| lifetime.expires - left)
     }
@@ -56,9 +56,9 @@ impl TokenKeys {
     /// Adds a key whose clock shows `clock` now and which is valid through `expires`, both in seconds, and sends it to
     /// the connected peers.
     pub async fn publish(&self, key: TokenKey, clock: u64, expires: u64) {
-        let now = Now::read();
-        let lifetime = Lifetime::new(expires, Some(clock.saturating_mul(1_000)), now);
-        self.known.lock().add([(key, lifetime)], now);
+        let now = boot_millis();
+        let lifetime = Lifetime::new(expires, clock.saturating_mul(1_000), now);
+        self.known.lock().add(lifetime.map(|lifetime| (key, lifetime)), now);
         self.exchange_until(|| false).await;
     }
 
@@ -112,26 +112,13 @@ impl TokenKeys {
     }
 
     fn encode(&self) -> Bytes {
-        self.known.lock().message(Now::read()).encode_to_vec().into()
+        self.known.lock().message(boot_millis()).encode_to_vec().into()
     }
 
     /// Ignores a message that cannot be decoded.
     fn merge(&self, message: Bytes) {
         let received = peer::TokenKeys::decode(message).unwrap_or_default();
-        self.known.lock().merge(received, Now::read());
-    }
-}
-
-/// This node's clocks.
-#[derive(Clone, Copy)]
-struct Now {
-    boot_ms: u64,
-    unix_ms: u64,
-}
-
-impl Now {
-    fn read() -> Self {
-        Self { boot_ms: boot_millis(), unix_ms: unix_millis().0.unsigned_abs() }
+        self.known.lock().merge(received, boot_millis());
     }
 }
 
@@ -140,23 +127,23 @@ impl Now {
 struct Lifetime {
     /// The last valid second on the key's clock.
     expires: u64,
-    /// How far the key's clock is ahead of this node's monotonic clock. `None` if only release 0.5.0 has sent the
-    /// key; this node's wall clock then stands in.
-    ahead_ms: Option<i64>,
+    /// How far the key's clock is ahead of this node's monotonic clock.
+    ahead_ms: i64,
 }
 
+/// `boot_ms` is always this node's monotonic clock.
 impl Lifetime {
-    fn new(expires: u64, clock_ms: Option<u64>, now: Now) -> Self {
-        Self { expires, ahead_ms: clock_ms.and_then(|clock_ms| clock_ms.checked_signed_diff(now.boot_ms)) }
+    fn new(expires: u64, clock_ms: u64, boot_ms: u64) -> Option<Self> {
+        Some(Self { expires, ahead_ms: clock_ms.checked_signed_diff(boot_ms)? })
     }
 
-    fn clock_ms(self, now: Now) -> Option<u64> {
-        self.ahead_ms.map(|ahead_ms| now.boot_ms.saturating_add_signed(ahead_ms))
+    fn clock_ms(self, boot_ms: u64) -> u64 {
+        boot_ms.saturating_add_signed(self.ahead_ms)
     }
 
     /// `None` once the key has expired.
-    fn seconds_left(self, now: Now) -> Option<u64> {
-        self.expires.checked_sub(self.clock_ms(now).unwrap_or(now.unix_ms) / 1_000)
+    fn seconds_left(self, boot_ms: u64) -> Option<u64> {
+        self.expires.checked_sub(self.clock_ms(boot_ms) / 1_000)
     }
 }
 
@@ -164,36 +151,36 @@ impl Lifetime {
 struct Known(BTreeMap<TokenKey, Lifetime>);
 
 impl Known {
-    fn message(&self, now: Now) -> peer::TokenKeys {
+    fn message(&self, boot_ms: u64) -> peer::TokenKeys {
         let key = |(key, lifetime): (&TokenKey, &Lifetime)| Key {
             public_key: key.to_vec().into(),
             expires: lifetime.expires,
-            clock_ms: lifetime.clock_ms(now),
+            clock_ms: Some(lifetime.clock_ms(boot_ms)),
         };
         peer::TokenKeys { keys: self.0.iter().map(key).collect() }
     }
 
-    /// Adds the keys in a peer's message, except those of the wrong length.
-    fn merge(&mut self, received: peer::TokenKeys, now: Now) {
+    /// Adds the keys in a peer's message, except those of the wrong length or without a clock.
+    fn merge(&mut self, received: peer::TokenKeys, boot_ms: u64) {
         let keys = received.keys.into_iter().filter_map(|key| {
             let public_key = TokenKey::try_from(key.public_key.as_ref()).ok()?;
-            Some((public_key, Lifetime::new(key.expires, key.clock_ms, now)))
+            Some((public_key, Lifetime::new(key.expires, key.clock_ms?, boot_ms)?))
         });
-        self.add(keys, now);
+        self.add(keys, boot_ms);
     }
 
     /// Adds `keys` and drops the expired keys. Beyond [`KEYS_MAX`], keeps the keys that expire last.
-    fn add(&mut self, keys: impl IntoIterator<Item = (TokenKey, Lifetime)>, now: Now) {
+    fn add(&mut self, keys: impl IntoIterator<Item = (TokenKey, Lifetime)>, boot_ms: u64) {
         for (key, lifetime) in keys {
             let known = self.0.entry(key).or_insert(lifetime);
             // A message's delay makes the clock in it late, so the latest reading is the best.
             known.ahead_ms = known.ahead_ms.max(lifetime.ahead_ms);
         }
-        self.0.retain(|_, lifetime| lifetime.seconds_left(now).is_some());
+        self.0.retain(|_, lifetime| lifetime.seconds_left(boot_ms).is_some());
 
         if self.0.len() > KEYS_MAX {
             let mut newest_first: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
-            newest_first.sort_by_key(|(_, lifetime)| std::cmp::Reverse(lifetime.seconds_left(now)));
+            newest_first.sort_by_key(|(_, lifetime)| std::cmp::Reverse(lifetime.seconds_left(boot_ms)));
             self.0.extend(newest_first.into_iter().take(KEYS_MAX));
         }
     }
@@ -205,8 +192,8 @@ mod tests {
 
     const KEY: TokenKey = [7; 32];
 
-    fn at(boot: u64, unix: u64) -> Now {
-        Now { boot_ms: boot * 1_000, unix_ms: unix * 1_000 }
+    fn at(seconds: u64) -> u64 {
+        seconds * 1_000
     }
 
     /// A message with a key that expires at 10,600.
@@ -218,36 +205,33 @@ mod tests {
     #[test]
     fn expired_keys_are_dropped_and_the_others_are_bounded() {
         let key = |number: u64| {
-            (std::array::from_fn(|at| number.to_le_bytes()[at % 8]), Lifetime { expires: number, ahead_ms: Some(0) })
+            (std::array::from_fn(|at| number.to_le_bytes()[at % 8]), Lifetime { expires: number, ahead_ms: 0 })
         };
         let expiries = |known: &Known| known.0.values().map(|lifetime| lifetime.expires).collect::<Vec<_>>();
         let mut known = Known::default();
-        known.add((1..=10).map(key), at(8, 0));
+        known.add((1..=10).map(key), at(8));
         assert_eq!(expiries(&known), [8, 9, 10]);
-        known.add((11..=2_000).map(key), at(8, 0));
+        known.add((11..=2_000).map(key), at(8));
         assert_eq!((known.0.len(), expiries(&known).into_iter().min()), (KEYS_MAX, Some(2_001 - KEYS_MAX as u64)));
     }
 
     #[test]
     fn no_wall_clock_affects_a_key() {
-        for unix in [0, 10_000, 99_000] {
-            let mut relay = Known::default();
-            relay.merge(message(Some(10_000)), at(50, unix));
-            let mut known = Known::default();
-            known.merge(relay.message(at(150, unix)), at(70_000, 99_000 - unix));
+        let mut relay = Known::default();
+        relay.merge(message(Some(10_000)), at(50));
+        let mut known = Known::default();
+        known.merge(relay.message(at(150)), at(70_000));
 
-            let left = [70_000, 70_500, 70_501].map(|boot| known.0[&KEY].seconds_left(at(boot, unix)));
-            assert_eq!(left, [Some(500), Some(0), None]);
-        }
+        let left = [70_000, 70_500, 70_501].map(|boot| known.0[&KEY].seconds_left(at(boot)));
+        assert_eq!(left, [Some(500), Some(0), None]);
     }
 
     #[test]
-    fn neither_a_delayed_message_nor_an_earlier_release_extends_a_key() {
-        let now = at(50, 9_000);
+    fn neither_a_delayed_message_nor_one_without_a_clock_extends_a_key() {
+        let now = at(50);
         let mut known = Known::default();
         known.merge(message(None), now);
-        assert_eq!(known.message(now), message(None));
-        assert_eq!(known.0[&KEY].seconds_left(now), Some(1_600));
+        assert!(known.0.is_empty());
 
         for clock in [Some(10_100), Some(10_000), None] {
             known.merge(message(clock), now);

@@ -31,7 +31,6 @@ impl Signer {
         let (key, now) = match usable {
             Some(usable) => usable,
             None => {
-                // Release 0.5.0 takes the key's clock for Unix time.
                 let now = netsy_runtime::unix_time().as_secs();
                 let key = SigningKey::generate(after_ttl(after_ttl(now)))?;
                 keys.publish(key.public, now, key.expires).await;

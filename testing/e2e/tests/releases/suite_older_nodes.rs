@@ -1,4 +1,4 @@
-//! The current build never runs beside a node that cannot follow it to the current feature level.
+//! The current build never runs beside a node of a release before 0.6.0.
 
 use super::archive::released_binary;
 use super::feature_level;
@@ -13,22 +13,16 @@ const RELEASE_0_4: &str = "48ab0181";
 const RELEASE_0_5: &str = "8a1db2e4";
 const HOLD: &str = "--feature-level-max=5";
 
-/// Nodes of `release` at feature level 5, which are not started yet.
+/// Nodes of `release` at its own feature level, which are not started yet.
 fn older_nodes(release: &str, count: usize) -> Nodes {
     let mut spec = Spec::new(Kind::Netsy, &released_binary(release), count);
     spec.config = json!({ "elector": { "leader_timeout": "2s" } });
-    spec.options.extra_args.push(HOLD.to_owned());
     Nodes::of(&spec)
 }
 
 fn upgrade(server: &mut Server) {
     server.set_binary(&Kind::Netsy.binary()).expect("the current build");
     server.options_mut().extra_args.retain(|argument| argument != HOLD);
-}
-
-fn roll_back(server: &mut Server, release: &str) {
-    server.set_binary(&released_binary(release)).expect("the release");
-    server.options_mut().extra_args.push(HOLD.to_owned());
 }
 
 async fn assert_refused(server: &mut Server, text: &str) {
@@ -45,11 +39,12 @@ async fn upgrade_needs_a_full_stop(release: &str) -> Nodes {
     nodes.await_voters(3).await;
     nodes.node(1).client().await.put("key", "value").await;
 
+    let level = feature_level(&nodes);
     nodes.node(1).stop().await;
     upgrade(nodes.node(1));
-    assert_refused(nodes.node(1), "accepts at most feature level 5").await;
-    assert_eq!(feature_level(&nodes), 5);
-    roll_back(nodes.node(1), release);
+    assert_refused(nodes.node(1), "this release runs only beside 0.6.0 or later").await;
+    assert_eq!(feature_level(&nodes), level);
+    nodes.node(1).set_binary(&released_binary(release)).expect("the release");
     nodes.node(1).start_again().await;
     nodes.await_voters(3).await;
 
@@ -71,20 +66,21 @@ async fn a_cluster_of_0_4_is_upgraded_only_with_a_full_stop_and_its_nodes_cannot
 }
 
 #[tokio::test]
-async fn a_held_cluster_of_0_5_is_upgraded_only_with_a_full_stop_and_its_nodes_can_return() {
+async fn a_cluster_of_0_5_is_upgraded_only_with_a_full_stop_and_its_nodes_return_once_upgraded() {
     let mut nodes = upgrade_needs_a_full_stop(RELEASE_0_5).await;
+    upgrade(nodes.node(3));
     nodes.node(3).start_again().await;
 }
 
 #[tokio::test]
 async fn an_older_elector_that_is_out_of_reach_is_found_through_the_bucket() {
-    let mut nodes = older_nodes(RELEASE_0_4, 2);
+    let mut nodes = older_nodes(RELEASE_0_5, 2);
     nodes.node(1).options_mut().extra_args.push(format!("--advertise-peer=http://{}", free_address()));
     nodes.node(1).start_again().await;
 
     upgrade(nodes.node(2));
     assert_refused(nodes.node(2), "renews the elector lock").await;
-    assert!(nodes.node(2).log_since_start().contains("node n1 accepts at most feature level 5"));
+    assert!(nodes.node(2).log_since_start().contains("node n1 runs netsy 0.5.0"));
     nodes.node(1).client().await.put("key", "value").await;
 }
 
@@ -107,7 +103,6 @@ async fn a_hold_below_the_current_level_is_refused_unless_the_cluster_is_already
 async fn the_upgrade_of_an_older_cluster_whose_bucket_has_lost_its_manifest_is_refused() {
     let mut spec = Spec::new(Kind::Netsy, &released_binary(RELEASE_0_5), 3);
     spec.config = json!({ "replication": { "elections": "voters" } });
-    spec.options.extra_args.push(HOLD.to_owned());
     let mut nodes = Nodes::of(&spec);
     nodes.start().await;
     nodes.await_voters(3).await;

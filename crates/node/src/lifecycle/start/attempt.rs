@@ -26,6 +26,7 @@ use netsy_bucket::encryption::{KeyObject, KeyedBucket, Keyring};
 use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
 use netsy_objects::{BucketError, Buckets, layout};
+use netsy_peer::is_too_old;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -165,7 +166,7 @@ impl Attempt {
         let needs_refill = store.guard.mismatch().is_some_and(|found| found.is_loss());
         match self.deadline {
             Some(_) => Wait::Limited,
-            None if needs_refill && self.is_below_level() => Wait::Futile,
+            None if needs_refill && self.is_first_after_old_release() => Wait::Futile,
             None => Wait::Unlimited,
         }
     }
@@ -219,18 +220,19 @@ impl Attempt {
         if may_vote && self.can_do_without_bucket() { Disk::Voter } else { Disk::Replica }
     }
 
-    /// Like [`Self::disk`], but a node of a cluster below its own feature level depends on the bucket, through which it
+    /// Like [`Self::disk`], but the first start after an upgrade with a full stop depends on the bucket, through which it
     /// finds older nodes.
     fn usable_disk(&self) -> Disk {
         match self.disk() {
-            Disk::Voter | Disk::Replica if self.is_below_level() => Disk::Dependent,
+            Disk::Voter | Disk::Replica if self.is_first_after_old_release() => Disk::Dependent,
             disk => disk,
         }
     }
 
-    /// Whether the cluster was below the level of this release when this node last ran.
-    fn is_below_level(&self) -> bool {
-        self.cache.as_ref().is_some_and(|cache| cache.manifest.feature_level() < FeatureLevel::MIN)
+    /// Whether this node last ran a release, or at a feature level, beside which this release cannot run.
+    fn is_first_after_old_release(&self) -> bool {
+        let Some(cache) = &self.cache else { return false };
+        cache.manifest.feature_level() < FeatureLevel::MIN || cache.own().is_some_and(|own| is_too_old(&own.version))
     }
 
     /// Handles to the bucket for a new session. Their requests fail until their guard admits them, and again once the

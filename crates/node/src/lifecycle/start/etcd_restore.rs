@@ -1,6 +1,6 @@
 //! Decides whether a restored etcd data directory may replace the cluster in a bucket.
 
-use super::owner::challenge_lock;
+use super::challenge::Challenge;
 use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
@@ -52,11 +52,10 @@ pub async fn check_replaceable(
     }
 
     // The cluster may be alive but unreachable from here. Its Elector then responds by raising the lock's counter.
-    let counter = lock.counter;
-    let deadline = challenge_lock(&store, &(lock, version), &registrations, leader_timeout).await?;
-    tokio::time::sleep_until(deadline).await;
+    let challenge = Challenge::send(&store, lock, &version, &registrations, leader_timeout).await?;
+    tokio::time::sleep_until(challenge.deadline).await;
     match store.read_lock().await? {
-        Some((renewed, _)) if renewed.counter != counter => {
+        Some((renewed, _)) if challenge.is_answered_by(&renewed) => {
             Err(refusal(&store, &format!("{} renews the elector lock", renewed.node_id)))
         }
         _ => Ok(()),

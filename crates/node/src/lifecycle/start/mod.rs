@@ -8,6 +8,7 @@
 
 pub(crate) mod ask_members;
 mod attempt;
+mod challenge;
 mod damaged;
 pub(crate) mod database;
 mod empty_disks;

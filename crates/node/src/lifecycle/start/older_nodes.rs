@@ -1,20 +1,20 @@
-//! Keeps a starting process from raising the feature level under a live node that cannot follow (decision 0046).
+//! Keeps a starting process from running beside a live node of a release that is too old (decision 0046).
 //!
 //! A registration is no evidence of life, because a node that is killed never marks its own as stopped.
 
+use super::challenge::Challenge;
 use super::fit::BucketView;
-use super::owner::{POLL_INTERVAL, challenge_lock};
+use super::owner::POLL_INTERVAL;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::join_all;
 use netsy_api::ids::{Incarnation, NodeId, Session};
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration};
-use netsy_peer::DialError;
+use netsy_bucket::control::manifest::{ClusterManifest, Registration};
+use netsy_peer::{DialError, is_too_old};
 use serde::Deserialize;
 use std::time::Duration;
-use tokio::time::Instant;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ struct Responder {
     feature_level_max: u32,
 }
 
-/// Fails if the cluster is below [`FeatureLevel::MIN`], and the settings or a live node need it to stay there. `cached` is the
+/// Fails if the settings hold the cluster below [`FeatureLevel::MIN`], or if a node that is too old runs. `cached` is the
 /// manifest that this node saw last.
 pub(super) async fn check(
     settings: &NodeSettings,
@@ -54,22 +54,19 @@ pub(super) async fn check(
         _ => {}
     }
 
-    if stored_level >= Some(FeatureLevel::MIN) {
-        return Ok(());
-    }
     refuse_live_older_node(settings, store, view.registrations.clone()).await
 }
 
-/// Probes the nodes that accept only lower levels. If one of them holds the elector lock, waits for it to answer a challenge.
+/// Probes the nodes that last registered with an older release. If one of them holds the elector lock, waits for it to answer a challenge.
 async fn refuse_live_older_node(
     settings: &NodeSettings,
     store: &ManifestStore,
     registrations: Vec<Registration>,
 ) -> Result<(), StartFailure> {
-    let mut challenge: Option<(ElectorLock, Instant)> = None;
+    let mut challenge: Option<Challenge> = None;
     let mut older = registrations;
     loop {
-        older.retain(|node| !node.stopped && !node.is_removed() && node.feature_level_max() < FeatureLevel::MIN);
+        older.retain(|node| !node.stopped && !node.is_removed() && is_too_old(&node.version));
         if older.is_empty() {
             return Ok(());
         }
@@ -82,18 +79,16 @@ async fn refuse_live_older_node(
         let Some((lock, version)) = store.read_lock().await? else { return Ok(()) };
         let Some(holder) = older.iter().find(|node| node.node_id == lock.node_id) else { return Ok(()) };
         match &challenge {
-            Some((challenged, deadline)) if challenged.session == lock.session => {
-                if lock.counter != challenged.counter {
+            Some(sent) if sent.lock.session == lock.session => {
+                if sent.is_answered_by(&lock) {
                     return Err(refusal(holder, "it renews the elector lock"));
                 }
-                if Instant::now() >= *deadline {
+                if sent.has_expired() {
                     return Ok(());
                 }
             }
             _ => {
-                let timeout = settings.config.leader_timeout;
-                let deadline = challenge_lock(store, &(lock.clone(), version), &older, timeout).await?;
-                challenge = Some((lock, deadline));
+                challenge = Some(Challenge::send(store, lock, &version, &older, settings.config.leader_timeout).await?)
             }
         }
 
@@ -125,5 +120,5 @@ async fn responds(settings: &NodeSettings, node: &Registration) -> bool {
 }
 
 fn refusal(node: &Registration, evidence: &'static str) -> StartFailure {
-    Refusal::OlderNodeRuns { node: node.node_id.clone(), level: node.feature_level_max(), evidence }.into()
+    Refusal::OlderNodeRuns { node: node.node_id.clone(), version: node.version.clone(), evidence }.into()
 }

@@ -3,6 +3,7 @@
 //! This protects availability only. An owner that is paused or cut off from everything is replaced, and R11 keeps the
 //! cluster safe.
 
+use super::challenge::Challenge;
 use super::facts::StartChecks;
 use super::fit::BucketView;
 use super::plan::Owner;
@@ -10,8 +11,6 @@ use crate::cluster::authority::Authority;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::description::{Response, survey};
 use crate::cluster::manifest_store::ManifestStore;
-use crate::error::StartError;
-use crate::host::random::nonce;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
@@ -27,10 +26,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A steady Elector reads the lock this often if it is alone, and otherwise twice per `leader_timeout`.
-const LOCK_READ_ALONE: Duration = Duration::from_secs(1);
-/// Time for the Elector to renew the lock once it has read a challenge.
-const CHALLENGE_RESPONSE: Duration = Duration::from_millis(1_500);
 /// Indirect evidence must last this long. Peers take three seconds to notice that a machine is gone.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -63,15 +58,6 @@ pub(super) struct OwnerCheck<'a> {
     must_hear_cluster: bool,
     /// The cached registrations, by which nodes are found whose registrations the bucket has lost.
     cached: &'a [Registration],
-}
-
-/// A write of the elector lock, to which a live Elector responds by renewing the lock.
-#[derive(Clone, Copy)]
-struct Challenge {
-    /// The lock's renewal counter at the time of the write.
-    counter: u64,
-    /// When a live Elector will have responded.
-    deadline: Instant,
 }
 
 /// The outcome of one survey of the nodes.
@@ -131,33 +117,28 @@ impl<'a> OwnerCheck<'a> {
     /// If no registered node responds, this process rewrites the elector lock once. A live Elector responds by renewing
     /// it.
     pub(super) async fn challenge(&self) -> Result<(), StartFailure> {
-        let mut pending_challenge = None;
+        let mut pending_challenge: Option<Challenge> = None;
         let mut first_evidence_at = None;
         loop {
             let registrations = self.store.registrations().await?;
-            let evidence = match (self.survey(&registrations).await?, pending_challenge) {
+            let evidence = match (self.survey(&registrations).await?, &pending_challenge) {
                 (Survey::Clear, _) => return Ok(()),
                 (Survey::Connected(refusal), _) => Some(refusal),
                 (Survey::Silent(lock, version), None) => {
                     tracing::info!(event = "takeover_check", "checking that this node's earlier process is gone");
-                    let counter = lock.counter;
                     let timeout = self.settings.config.leader_timeout;
-                    let deadline = challenge_lock(self.store, &(lock, version), &registrations, timeout).await?;
-                    pending_challenge = Some(Challenge { counter, deadline });
+                    pending_challenge =
+                        Some(Challenge::send(self.store, lock, &version, &registrations, timeout).await?);
                     None
                 }
-                (Survey::Silent(lock, _), Some(Challenge { counter, deadline })) => {
-                    // A voter disregards the renewal of an Elector that knows no Primary.
-                    let is_renewed = lock.counter != counter;
-                    let holds_vote = self.voter.is_some();
-                    if is_renewed && rules::holds_prefix(&lock, holds_vote) {
-                        Some(self.refusal_by_lock(&registrations, lock))
-                    } else if Instant::now() >= deadline {
-                        return Ok(());
-                    } else {
-                        None
-                    }
+                // A voter disregards the renewal of an Elector that knows no Primary.
+                (Survey::Silent(lock, _), Some(challenge))
+                    if challenge.is_answered_by(&lock) && rules::holds_prefix(&lock, self.voter.is_some()) =>
+                {
+                    Some(self.refusal_by_lock(&registrations, lock))
                 }
+                (Survey::Silent(..), Some(challenge)) if challenge.has_expired() => return Ok(()),
+                (Survey::Silent(..), Some(_)) => None,
             };
 
             // Evidence of an owner must last, because peers take seconds to notice that a process is gone.
@@ -281,23 +262,6 @@ impl<'a> OwnerCheck<'a> {
             is_remote,
         }
     }
-}
-
-/// Makes a live Elector renew the lock. Returns the time by which it will have.
-pub(super) async fn challenge_lock(
-    store: &ManifestStore,
-    (lock, version): &(ElectorLock, Version),
-    registrations: &[Registration],
-    leader_timeout: Duration,
-) -> Result<Instant, StartError> {
-    // If the swap is lost, the holder has renewed the lock or another node has challenged it.
-    store.swap_lock(Some(version), &ElectorLock { nonce: nonce()?, ..lock.clone() }).await?;
-
-    // An Elector without peers reads its lock at a fixed interval, and any other twice per `leader_timeout`.
-    let running = registrations.iter().filter(|registration| !registration.stopped).count();
-    let elector_is_alone = running == 1 && store.voters().len() <= 1;
-    let next_read = if elector_is_alone { LOCK_READ_ALONE } else { leader_timeout / 2 };
-    Ok(Instant::now() + next_read + CHALLENGE_RESPONSE)
 }
 
 /// The responses of the running nodes of the cluster with identity `uid`.

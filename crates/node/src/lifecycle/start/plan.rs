@@ -58,8 +58,8 @@ pub(super) enum Wait {
     /// It gives up at a deadline, because it expects to start from its disk.
     Limited,
     Unlimited,
-    /// The bucket needs a refill, but the cluster is below this release's feature level. No node of this release can then
-    /// start from its disk.
+    /// The bucket needs a refill, but the cluster last ran a release that needs a full stop. No node of this release can
+    /// then start from its disk.
     Futile,
 }
 
