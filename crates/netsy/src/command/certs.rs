@@ -46,7 +46,7 @@ pub struct CaArgs {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    place: OutputDir,
+    output: OutputDir,
     /// Validity period.
     #[arg(long, default_value_t = 3650, value_name = "DAYS")]
     days: u32,
@@ -60,7 +60,7 @@ pub struct NodeArgs {
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     hosts: Vec<String>,
     #[command(flatten)]
-    place: OutputDir,
+    output: OutputDir,
     /// Validity period.
     #[arg(long, default_value_t = 365, value_name = "DAYS")]
     days: u32,
@@ -79,7 +79,7 @@ pub struct ClientArgs {
     /// Name that identifies the holder in logs.
     name: String,
     #[command(flatten)]
-    place: OutputDir,
+    output: OutputDir,
     /// Validity period.
     #[arg(long, default_value_t = 365, value_name = "DAYS")]
     days: u32,
@@ -109,7 +109,7 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
         (None, None) => bail!("set --cluster-id or --config"),
     };
     check_name("cluster id", &cluster_id)?;
-    std::fs::create_dir_all(&args.place.dir).with_context(|| format!("directory {}", args.place.dir.display()))?;
+    std::fs::create_dir_all(&args.output.dir).with_context(|| format!("directory {}", args.output.dir.display()))?;
 
     let mut params = params(args.days, &format!("netsy CA of {cluster_id}"))?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -118,7 +118,7 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
 
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generating a key")?;
     let certificate = params.self_signed(&key).context("signing")?;
-    let [crt, key_path] = write_pair(&args.place.dir, "ca", &certificate.pem(), &key.serialize_pem())?;
+    let [crt, key_path] = write_pair(&args.output.dir, "ca", &certificate.pem(), &key.serialize_pem())?;
 
     Ok(format!(
         "Created a CA for the cluster {cluster_id}, valid for {days} days:\n\
@@ -130,12 +130,12 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
         days = args.days,
         crt = crt.display(),
         key = key_path.display(),
-        dir = quoted(args.place.dir.as_os_str().as_encoded_bytes()),
+        dir = quoted(args.output.dir.as_os_str().as_encoded_bytes()),
     ))
 }
 
 fn make_node(args: NodeArgs) -> anyhow::Result<String> {
-    let ca = Ca::open(&args.place.dir)?;
+    let ca = Ca::open(&args.output.dir)?;
     let node_id = NodeId::new(args.name.as_str())?;
     let identity = Identity::peer(&ca.cluster_id, &node_id);
 
@@ -149,7 +149,7 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
 
     let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let (certificate, key) = ca.issue(&identity, &hosts, usages, args.days)?;
-    let [crt, key] = write_pair(&args.place.dir, &format!("node-{node_id}"), &certificate, &key)?;
+    let [crt, key] = write_pair(&args.output.dir, &format!("node-{node_id}"), &certificate, &key)?;
 
     Ok(format!(
         "Created a certificate for {identity}, valid for {days} days, for the hosts {hosts}:\n\n\
@@ -166,7 +166,7 @@ fn make_node(args: NodeArgs) -> anyhow::Result<String> {
 }
 
 fn make_client(args: ClientArgs) -> anyhow::Result<String> {
-    let ca = Ca::open(&args.place.dir)?;
+    let ca = Ca::open(&args.output.dir)?;
     let identity = Identity::client(&ca.cluster_id, &args.name)?;
     issue_client(&args, &ca, &identity, |tls| {
         format!(
@@ -177,7 +177,7 @@ fn make_client(args: ClientArgs) -> anyhow::Result<String> {
 }
 
 fn make_operator(args: ClientArgs) -> anyhow::Result<String> {
-    let ca = Ca::open(&args.place.dir)?;
+    let ca = Ca::open(&args.output.dir)?;
     let identity = Identity::operator(&ca.cluster_id, &args.name)?;
     issue_client(&args, &ca, &identity, |tls| {
         format!(
@@ -196,7 +196,7 @@ fn issue_client(
 ) -> anyhow::Result<String> {
     let (certificate, key) = ca.issue(identity, &[], vec![ExtendedKeyUsagePurpose::ClientAuth], args.days)?;
     let name = format!("{}-{}", identity.role, args.name);
-    let [crt, key] = write_pair(&args.place.dir, &name, &certificate, &key)?;
+    let [crt, key] = write_pair(&args.output.dir, &name, &certificate, &key)?;
     Ok(format!(
         "Created a certificate for {identity}, valid for {days} days:\n\n\
          Try:  {command}",
@@ -307,25 +307,25 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use tempfile::TempDir;
 
-    fn place(dir: &TempDir) -> OutputDir {
+    fn output_dir(dir: &TempDir) -> OutputDir {
         OutputDir { dir: dir.path().join("certs") }
     }
 
     fn ca(dir: &TempDir, cluster: &str) -> anyhow::Result<String> {
-        make_ca(CaArgs { cluster_id: Some(cluster.into()), config: None, place: place(dir), days: 10 })
+        make_ca(CaArgs { cluster_id: Some(cluster.into()), config: None, output: output_dir(dir), days: 10 })
     }
 
     fn node(dir: &TempDir, name: &str, hosts: &[&str]) -> anyhow::Result<String> {
         let hosts = hosts.iter().map(|h| h.to_string()).collect();
-        make_node(NodeArgs { name: name.into(), hosts, place: place(dir), days: 10 })
+        make_node(NodeArgs { name: name.into(), hosts, output: output_dir(dir), days: 10 })
     }
 
     fn client(dir: &TempDir, name: &str) -> anyhow::Result<String> {
-        make_client(ClientArgs { name: name.into(), place: place(dir), days: 10 })
+        make_client(ClientArgs { name: name.into(), output: output_dir(dir), days: 10 })
     }
 
     fn operator(dir: &TempDir, name: &str) -> anyhow::Result<String> {
-        make_operator(ClientArgs { name: name.into(), place: place(dir), days: 10 })
+        make_operator(ClientArgs { name: name.into(), output: output_dir(dir), days: 10 })
     }
 
     #[test]
@@ -341,7 +341,7 @@ mod tests {
         let text = operator(&dir, "alice").unwrap();
         assert!(text.contains("netsy://prod-1/operator/alice") && text.contains("netsy member list"), "{text}");
         assert!(text.contains("operator-alice.crt --key"), "{text}");
-        let certs = place(&dir).dir;
+        let certs = output_dir(&dir).dir;
         for entry in std::fs::read_dir(&certs).unwrap() {
             let entry = entry.unwrap();
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
@@ -370,7 +370,7 @@ mod tests {
         client(&dir, "me").unwrap();
         operator(&dir, "me").unwrap();
         for name in ["ca", "node-n1", "client-me", "operator-me"] {
-            let path = |extension: &str| place(&dir).dir.join(format!("{name}.{extension}"));
+            let path = |extension: &str| output_dir(&dir).dir.join(format!("{name}.{extension}"));
             let before = (std::fs::read(path("crt")).unwrap(), std::fs::read(path("key")).unwrap());
             let again = || match name {
                 "ca" => ca(&dir, "c"),
@@ -382,9 +382,9 @@ mod tests {
             assert_eq!((std::fs::read(path("crt")).unwrap(), std::fs::read(path("key")).unwrap()), before);
         }
         // An existing key alone also prevents overwriting.
-        std::fs::remove_file(place(&dir).dir.join("client-me.crt")).unwrap();
+        std::fs::remove_file(output_dir(&dir).dir.join("client-me.crt")).unwrap();
         assert!(client(&dir, "me").is_err());
-        assert!(!place(&dir).dir.join("client-me.crt").exists());
+        assert!(!output_dir(&dir).dir.join("client-me.crt").exists());
     }
 
     #[test]
@@ -403,9 +403,9 @@ mod tests {
             assert!(node(&dir, "n1", &[host]).is_err(), "{host:?}");
         }
         for days in [0, DAYS_MAX + 1] {
-            assert!(make_client(ClientArgs { name: "me".into(), place: place(&dir), days }).is_err(), "{days}");
+            assert!(make_client(ClientArgs { name: "me".into(), output: output_dir(&dir), days }).is_err(), "{days}");
         }
-        std::fs::write(place(&dir).dir.join("ca.crt"), "nothing").unwrap();
+        std::fs::write(output_dir(&dir).dir.join("ca.crt"), "nothing").unwrap();
         assert!(node(&dir, "n1", &[]).unwrap_err().to_string().contains("ca.crt"));
     }
 }

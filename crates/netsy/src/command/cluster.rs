@@ -53,12 +53,12 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
             let sets_numbers = quorum.is_some() || copies_min.is_some();
             ensure!(sets_numbers || elections.is_some(), "nothing to set: pass --quorum, --copies-min or --elections");
 
-            let set = elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections }));
-            let set = match set.transpose() {
+            let response = elections.map(|elections| node.call("SetElections", &SetElectionsRequest { elections }));
+            let new_elections = match response.transpose() {
                 Err(error) if sets_numbers => {
                     return Err(error.context("--elections was not confirmed, so the other settings were not sent"));
                 }
-                set => set?,
+                response => response?,
             };
 
             let view = if sets_numbers {
@@ -66,7 +66,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
             } else {
                 node.call("Cluster", &ClusterRequest {})?
             };
-            show(&node, view, &set.map_or_else(|| read_elections(&node), Ok)?)
+            show(&node, view, &new_elections.map_or_else(|| read_elections(&node), Ok)?)
         }
     }
 }

@@ -102,30 +102,20 @@ impl ClusterArgs {
     }
 
     fn read(&self, sources: &Sources) -> anyhow::Result<Loaded> {
-        let (what, url) = match &sources.cluster_file {
-            None => (
-                "NETSY_STORAGE_URL",
-                sources
-                    .storage_url
-                    .clone()
-                    .context("no cluster is named: pass --config with a file or a bucket's URL")?,
-            ),
-            Some(value) => match as_url(value) {
-                Some(url) => ("--config", url.to_owned()),
-                None => {
-                    ensure!(
-                        self.cluster_id.is_none(),
-                        "--cluster-id applies only to a URL: set cluster_id in the file"
-                    );
-                    return config::load(value).map_err(|problems| anyhow!(problems));
-                }
-            },
+        let (setting, url) = match &sources.cluster_file {
+            None => ("NETSY_STORAGE_URL", sources.storage_url.as_deref()),
+            Some(value) if let Some(url) = as_url(value) => ("--config", Some(url)),
+            Some(file) => {
+                ensure!(self.cluster_id.is_none(), "--cluster-id applies only to a URL: set cluster_id in the file");
+                return config::load(file).map_err(|problems| anyhow!(problems));
+            }
         };
+        let url = url.context("no cluster is named: pass --config with a file or a bucket's URL")?;
 
-        let storage = config::storage_url::location(what, input::trim(&url))?;
+        let storage = config::storage_url::location(setting, input::trim(url))?;
         let settings = json!({ "cluster_id": self.cluster_id.as_deref().unwrap_or(CLUSTER_ID), "storage": storage });
         config::parse(&settings.to_string())
-            .map_err(|problems| anyhow!("{what} or --cluster-id: {}", problems.join("; ")))
+            .map_err(|problems| anyhow!("{setting} or --cluster-id: {}", problems.join("; ")))
     }
 }
 

@@ -33,15 +33,15 @@ pub struct CheckArgs {
 
 pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let ConfigCommand::Check(args) = command;
-    let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment(args.live);
-    let is_etcd_mode = args.etcd || !args.flags.is_empty() || is_implied;
-    let (config, next) = if is_etcd_mode {
+    let implies_etcd_mode = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment(args.live);
+    let is_etcd_mode = args.etcd || !args.flags.is_empty() || implies_etcd_mode;
+    let (config, next_start) = if is_etcd_mode {
         let mut warnings = vec![];
-        let (config, effective, next) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
+        let (config, effective, next_start) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
         say(&table(&effective))?;
         logs::config_warnings(&warnings);
         logs::on_stderr("These are the settings of `netsy etcd`.");
-        (config, next)
+        (config, next_start)
     } else {
         let mut loaded = args.cluster.load().inspect_err(|_| {
             logs::on_stderr(
@@ -58,17 +58,18 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
             keep_existing_location(&mut loaded)?;
         }
         let has_file = args.cluster.config.as_deref().is_some_and(|value| as_url(value).is_none());
-        let mut next = loaded.config.next_start();
-        if !has_file && args.cluster.cluster_id.is_none() {
-            next.cluster_id = None;
+        let mut next_start = loaded.config.next_start();
+        let is_cluster_named = has_file || args.cluster.cluster_id.is_some();
+        if !is_cluster_named {
+            next_start.cluster_id = None;
         }
-        (loaded.config, next)
+        (loaded.config, next_start)
     };
 
     if args.live {
-        return config_live::run(&config, Some(&next));
+        return config_live::run(&config, Some(&next_start));
     }
-    rehearsal::check(&next, Depth::Files)?;
+    rehearsal::check(&next_start, Depth::Files)?;
     logs::config_warnings(config.storage.endpoint_warning().as_slice());
     Ok(())
 }

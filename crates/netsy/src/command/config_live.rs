@@ -50,14 +50,14 @@ async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Resu
     }
 
     let mut failed = 0_usize;
-    let mut write = Duration::ZERO;
+    let mut write_latency = Duration::ZERO;
     let mut on_step = |step: Step| {
         let is_express = provider == Provider::S3 && storage.bucket.ends_with("--x-s3");
         let missing =
             step.missing.map(|needed| if is_express { "s3express:CreateSession" } else { needed.name(provider) });
         failed += usize::from(step.problem.is_some());
         if step.name == live::LATENCY_STEP {
-            write = step.took;
+            write_latency = step.took;
         }
         // The objects must be removed even if the output fails.
         let _ = say(&line(step.name, step.took, step.problem.as_deref(), missing));
@@ -69,35 +69,10 @@ async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Resu
     if failed == 0
         && let Some(next) = next
     {
-        let began = Instant::now();
-        let failures = netsy_node::check_start(next, Depth::Bucket).await;
-        failed += failures.len();
-        if failures.is_empty() {
-            say(&line("rehearse a start", began.elapsed(), None, None))?;
-        }
-        for StepFailure { step, error, .. } in failures {
-            say(&line(&format!("rehearse a start: the {}", step.name()), began.elapsed(), Some(&error), None))?;
-        }
+        failed += rehearse_start(next).await?;
     }
+    failed += check_wrapping_keys(config).await?;
 
-    for (key, only) in config.encryption.wrapping_keys.iter().zip(config.encryption.each()) {
-        let began = Instant::now();
-        let problem = only.check().await.err().map(|error| error.reason);
-        failed += usize::from(problem.is_some());
-        say(&line(&format!("wrap and unwrap with {}", key.name()), began.elapsed(), problem.as_deref(), None))?;
-    }
-    if let Some(stored) = StoredKey::find(&config.storage).await {
-        let all = &config.encryption;
-        let each = if all.is_empty() { vec![all.clone()] } else { all.each() };
-        for only in each {
-            let name = only.wrapping_keys.first().map_or("no wrapping key", |key| key.name());
-            let name = format!("unwrap the cluster's data key with {name}");
-            let began = Instant::now();
-            let problem = stored.open_with(only).await.err().map(|error| error.to_string());
-            failed += usize::from(problem.is_some());
-            say(&line(&name, began.elapsed(), problem.as_deref(), None))?;
-        }
-    }
     say(&traits.advice().iter().map(|advice| format!("\n{advice}\n")).collect::<String>())?;
     ensure!(
         failed == 0,
@@ -107,7 +82,46 @@ async fn check(config: &ClusterConfig, next: Option<&NextStart>) -> anyhow::Resu
     if provider == Provider::File {
         return say("\nAll tests passed. Requests to a directory cost nothing.\n");
     }
-    say(&format!("\nAll tests passed.\n\n{}", cost(config, write, traits.calls_kms)))
+    say(&format!("\nAll tests passed.\n\n{}", cost(config, write_latency, traits.calls_kms)))
+}
+
+/// Prints the outcome, and returns the number of failures.
+async fn rehearse_start(next: &NextStart) -> anyhow::Result<usize> {
+    let began = Instant::now();
+    let failures = netsy_node::check_start(next, Depth::Bucket).await;
+    let failed = failures.len();
+    if failures.is_empty() {
+        say(&line("rehearse a start", began.elapsed(), None, None))?;
+    }
+    for StepFailure { step, error, .. } in failures {
+        say(&line(&format!("rehearse a start: the {}", step.name()), began.elapsed(), Some(&error), None))?;
+    }
+    Ok(failed)
+}
+
+/// Tests each wrapping key alone, and then against the cluster's data key. Returns the number of failures.
+async fn check_wrapping_keys(config: &ClusterConfig) -> anyhow::Result<usize> {
+    let mut failed = 0;
+    for (key, one_key) in config.encryption.wrapping_keys.iter().zip(config.encryption.each()) {
+        let began = Instant::now();
+        let problem = one_key.check().await.err().map(|error| error.reason);
+        failed += usize::from(problem.is_some());
+        say(&line(&format!("wrap and unwrap with {}", key.name()), began.elapsed(), problem.as_deref(), None))?;
+    }
+    if let Some(stored) = StoredKey::find(&config.storage).await {
+        let all_keys = &config.encryption;
+        // Without a wrapping key, one test still runs, to report that the data key does not open.
+        let each_key = if all_keys.is_empty() { vec![all_keys.clone()] } else { all_keys.each() };
+        for one_key in each_key {
+            let name = one_key.wrapping_keys.first().map_or("no wrapping key", |key| key.name());
+            let name = format!("unwrap the cluster's data key with {name}");
+            let began = Instant::now();
+            let problem = stored.open_with(one_key).await.err().map(|error| error.to_string());
+            failed += usize::from(problem.is_some());
+            say(&line(&name, began.elapsed(), problem.as_deref(), None))?;
+        }
+    }
+    Ok(failed)
 }
 
 /// Prints where requests go, and fails promptly if nothing responds there. A refusal is left to the tests, which explain it.

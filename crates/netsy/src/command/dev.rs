@@ -145,8 +145,8 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
     let store = store.to_str().with_context(|| format!("--data-dir {:?} is not valid UTF-8", args.data_dir))?;
     let mut storage = json!({ "provider": "file", "path": store });
     // These do not depend on the store, and ignoring them would leave it unencrypted.
-    for key in ["encryption_keys", "encryption_required"].into_iter().filter(|key| !settings["storage"][key].is_null())
-    {
+    let encryption_settings = ["encryption_keys", "encryption_required"];
+    for key in encryption_settings.into_iter().filter(|key| !settings["storage"][key].is_null()) {
         storage[key] = settings["storage"][key].clone();
     }
     if !settings["storage"].is_null() && settings["storage"] != storage {

@@ -123,11 +123,11 @@ impl Node {
 
         // Inherited variables must not configure another node or certificates.
         for (name, _) in std::env::vars_os() {
-            let own = name.to_str().is_some_and(|name| {
+            let configures_node = name.to_str().is_some_and(|name| {
                 name.starts_with("NETSY_")
                     && !["NETSY_TEST_", "NETSY_LOG", "NETSY_ENCRYPTION_"].iter().any(|kept| name.starts_with(kept))
             });
-            if own {
+            if configures_node {
                 command.env_remove(name);
             }
         }
@@ -197,32 +197,33 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
     }
 
     // The limit stops endless input such as /dev/zero, and is more than anyone types.
-    let typed = tokio::io::AsyncReadExt::take(tokio::io::stdin(), 1 << 20);
-    let mut typed = BufReader::new(typed).lines();
-    let mut terminal = true;
+    let commands = tokio::io::AsyncReadExt::take(tokio::io::stdin(), 1 << 20);
+    let mut commands = BufReader::new(commands).lines();
+    let mut is_stdin_open = true;
 
     let started = Instant::now();
     let mut welcomed = false;
     let mut stop = false;
-    let mut failed = None;
+    let mut start_failure = None;
     while !stop {
         tokio::select! {
             _ = terminate.recv() => stop = true,
             _ = interrupt.recv() => stop = true,
-            line = typed.next_line(), if terminal => match line {
+            line = commands.next_line(), if is_stdin_open => match line {
                 Ok(Some(line)) => {
                     if let Err(error) = run_command(&mut nodes, cluster, &line) {
                         print_line(&format!("{error:#}"));
                     }
                 }
                 // Standard input is closed or unreadable. The nodes keep running.
-                _ => terminal = false,
+                _ => is_stdin_open = false,
             },
             () = tokio::time::sleep(POLL_INTERVAL) => {
                 for node in &mut nodes {
                     let Some(status) = node.exit_status()? else { continue };
-                    if !welcomed && status.signal().is_none() {
-                        failed = Some(anyhow!("{} exited ({status}) before it was ready:\n{}", node.name, node.last_lines()));
+                    let has_failed_to_start = !welcomed && status.signal().is_none();
+                    if has_failed_to_start {
+                        start_failure = Some(anyhow!("{} exited ({status}) before it was ready:\n{}", node.name, node.last_lines()));
                         stop = true;
                     } else {
                         print_line(&format!("{} exited ({status}); `start {}` starts it again", node.name, node.name));
@@ -242,10 +243,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
 
     print_line("stopping the nodes; Ctrl-C again kills them");
     let stopped = stop_all(&mut nodes, cluster.drain_timeout * 2 + STOP_GRACE, &mut interrupt).await;
-    match failed {
-        Some(error) => Err(error),
-        None => stopped,
-    }
+    start_failure.map_or(stopped, Err)
 }
 
 /// The last node's view of the cluster, once every node sees a Primary and the voter set is complete.
@@ -270,10 +268,10 @@ fn run_command(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Res
         "kill N (kill -9), stop N (SIGTERM), start N, wipe N (its database, once it has exited), list";
 
     let mut words = line.split_whitespace();
-    let (Some(what), which) = (words.next(), words.next()) else { return Ok(()) };
+    let (Some(verb), target) = (words.next(), words.next()) else { return Ok(()) };
     ensure!(words.next().is_none(), "{line:?} has too many arguments: {COMMANDS}");
 
-    if what == "list" {
+    if verb == "list" {
         for node in nodes.iter() {
             match node.pid() {
                 Some(pid) => print_line(&format!("{}  {}  pid {pid}", node.name, node.client)),
@@ -283,11 +281,11 @@ fn run_command(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Res
         return Ok(());
     }
 
-    let which = which.ok_or_else(|| anyhow!("{line:?} is not a command: {COMMANDS}"))?;
-    let name = if which.starts_with("dev-") { which.to_string() } else { format!("dev-{which}") };
+    let target = target.ok_or_else(|| anyhow!("{line:?} is not a command: {COMMANDS}"))?;
+    let name = if target.starts_with("dev-") { target.to_string() } else { format!("dev-{target}") };
     let node = nodes.iter_mut().find(|node| node.name == name).ok_or_else(|| anyhow!("there is no node {name}"))?;
 
-    match what {
+    match verb {
         "kill" => node.signal(rustix::process::Signal::KILL),
         "stop" => node.signal(rustix::process::Signal::TERM),
         "start" => {
@@ -311,13 +309,13 @@ fn run_command(nodes: &mut [Node], cluster: &Cluster, line: &str) -> anyhow::Res
                 }
             }
         }
-        _ => bail!("{what} is not a command: {COMMANDS}"),
+        _ => bail!("{verb} is not a command: {COMMANDS}"),
     }
 }
 
 async fn stop_all(
     nodes: &mut [Node],
-    limit: Duration,
+    kill_after: Duration,
     interrupt: &mut tokio::signal::unix::Signal,
 ) -> anyhow::Result<()> {
     let none_runs = nodes.iter().all(|node| node.child.is_none());
@@ -330,14 +328,15 @@ async fn stop_all(
     }
 
     let begun = Instant::now();
-    let mut unclean = vec![];
-    let mut logged = false;
+    let mut unclean_exits = vec![];
+    let mut has_announced_kill = false;
     while nodes.iter().any(|node| node.child.is_some()) {
-        let kill = tokio::select! {
+        let must_kill = tokio::select! {
             _ = interrupt.recv() => true,
-            () = tokio::time::sleep(POLL_INTERVAL) => begun.elapsed() > limit,
+            () = tokio::time::sleep(POLL_INTERVAL) => begun.elapsed() > kill_after,
         };
-        if kill && !std::mem::replace(&mut logged, true) {
+        if must_kill && !has_announced_kill {
+            has_announced_kill = true;
             print_line("killing the remaining nodes: writes that were not uploaded are in their databases");
         }
 
@@ -345,19 +344,19 @@ async fn stop_all(
             if let Some(status) = node.exit_status()?
                 && !status.success()
             {
-                unclean.push(format!(
+                unclean_exits.push(format!(
                     "{} exited with {status}; the end of {}:\n{}",
                     node.name,
                     node.log.display(),
                     node.last_lines()
                 ));
-            } else if kill && node.child.is_some() {
+            } else if must_kill && node.child.is_some() {
                 node.signal(rustix::process::Signal::KILL)?;
             }
         }
     }
 
-    ensure!(unclean.is_empty(), "{}", unclean.join("\n"));
+    ensure!(unclean_exits.is_empty(), "{}", unclean_exits.join("\n"));
     if none_runs {
         print_line("no node was running: writes that killed nodes had not uploaded are only in their databases");
     } else {

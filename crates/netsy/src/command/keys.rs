@@ -120,7 +120,7 @@ fn generate(path: &Path) -> anyhow::Result<()> {
 fn list(location: &Location) -> anyhow::Result<()> {
     let (lines, problems) = progress::run(async |progress| {
         let bucket = location.open_read_only().await?;
-        let current = current_key(&*bucket).await?.flatten();
+        let current = current_key(&*bucket).await?;
 
         progress.begin("reading headers");
         let mut usage = usage::by_key(&*bucket, &|bytes| progress.add(bytes)).await?;
@@ -140,7 +140,7 @@ fn list(location: &Location) -> anyhow::Result<()> {
         let mut lines = format!("not encrypted: {}\n", objects(usage.remove(&None)));
         for key in keys {
             let id = key.id;
-            let state = if Some(key.id) == current { " (current)" } else { "" };
+            let state = if current == CurrentKey::Id(id) { " (current)" } else { "" };
             lines += &format!("data key {id}{state}: {}\n", objects(usage.remove(&Some(id))));
             lines += &format!("  created {}\n", utc(key.created_at));
             lines.extend(key.wrapped_by().iter().map(|name| format!("  wrapped by {name}\n")));
@@ -161,11 +161,21 @@ fn objects(usage: Option<Usage>) -> String {
     })
 }
 
-/// The cluster's data key, if it has one. `None` for a backup.
-async fn current_key(bucket: &dyn Bucket) -> anyhow::Result<Option<Option<KeyId>>> {
+/// The data key with which a bucket's cluster encrypts new objects.
+#[derive(PartialEq)]
+enum CurrentKey {
+    Id(KeyId),
+    Unencrypted,
+    /// The bucket is a backup or an unfinished restore.
+    NoCluster,
+}
+
+async fn current_key(bucket: &dyn Bucket) -> anyhow::Result<CurrentKey> {
     match ClusterObject::read(bucket).await? {
-        Some((ClusterObject::Manifest(manifest), _)) => Ok(Some(manifest.encryption().map(|state| state.key))),
-        Some((ClusterObject::Placeholder(_), _)) => Ok(None),
+        Some((ClusterObject::Manifest(manifest), _)) => {
+            Ok(manifest.encryption().map_or(CurrentKey::Unencrypted, |state| CurrentKey::Id(state.key)))
+        }
+        Some((ClusterObject::Placeholder(_), _)) => Ok(CurrentKey::NoCluster),
         None => bail!("{} holds no netsy cluster or backup: check the bucket and the key prefix", bucket.describe()),
     }
 }
@@ -174,14 +184,16 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     let location = args.wrap.location()?;
     let key = progress::run(async |progress| {
         let bucket = location.open_in_use().await?;
-        let Some(previous) = current_key(&*bucket).await? else {
-            bail!("{} is a backup or an unfinished restore: name the running cluster's bucket", bucket.describe())
+        let previous = match current_key(&*bucket).await? {
+            CurrentKey::Id(id) => Some(id),
+            CurrentKey::NoCluster => {
+                bail!("{} is a backup or an unfinished restore: name the running cluster's bucket", bucket.describe())
+            }
+            CurrentKey::Unencrypted => bail!(
+                "the cluster in {} does not encrypt, so it has no data key to rotate: restart every node with the same wrapping key",
+                bucket.describe()
+            ),
         };
-        ensure!(
-            previous.is_some(),
-            "the cluster in {} does not encrypt, so it has no data key to rotate: restart every node with the same wrapping key",
-            bucket.describe()
-        );
         // Leaves no unused key behind if the cluster is unreachable.
         drop(args.node.connect().await?);
 
@@ -227,12 +239,13 @@ fn rewrap(RewrapArgs { wrap: args, force, node }: &RewrapArgs) -> anyhow::Result
         // One key that cannot be opened must not keep the others from being rewrapped.
         let mut problems = vec![];
         for (prefix, id) in ids {
-            let place = if prefix.is_empty() { String::new() } else { format!(" in {}", prefix.escape_debug()) };
+            let in_prefix = if prefix.is_empty() { String::new() } else { format!(" in {}", prefix.escape_debug()) };
             let attempt = || manage::rewrap_below(&*bucket, &prefix, &location.keys, id, args.others());
             match retried(&*bucket, attempt).await {
                 Ok(done) => {
                     progress::clear();
-                    say(&format!("Data key {id}{place} is wrapped by {}.\n", done.object.wrapped_by().join(" and ")))?;
+                    let wrapping_keys = done.object.wrapped_by().join(" and ");
+                    say(&format!("Data key {id}{in_prefix} is wrapped by {wrapping_keys}.\n"))?;
                     if !done.dropped.is_empty() {
                         let dropped = done.dropped.join(" and ");
                         say(&format!("It no longer opens with {dropped}: no node or backup job may rely on that.\n"))?;
@@ -241,7 +254,7 @@ fn rewrap(RewrapArgs { wrap: args, force, node }: &RewrapArgs) -> anyhow::Result
                         logs::on_stderr(&format!("warning: kept an earlier wrapping, because of {}", refusal.reason));
                     }
                 }
-                Err(error) => problems.push(format!("cannot rewrap data key {id}{place}: {}", error.reason)),
+                Err(error) => problems.push(format!("cannot rewrap data key {id}{in_prefix}: {}", error.reason)),
             }
         }
 

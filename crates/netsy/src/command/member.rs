@@ -55,18 +55,19 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
         }
         MemberCommand::MovePrimary(args) => {
             let names = MemberNames::fetch(&args.node);
-            let question = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
-            let mut view: ClusterView = args.node.call("MovePrimary", &question)?;
+            let request = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
+            let mut view: ClusterView = args.node.call("MovePrimary", &request)?;
 
             // The contacted node may not have learned of the transfer yet.
-            let asked = Instant::now();
-            let term = view.term;
-            while (moved(&view, &question.to).is_err() || view.term < term) && asked.elapsed() < TRANSFER_TIMEOUT {
+            let started = Instant::now();
+            let response_term = view.term;
+            let has_learned = |view: &ClusterView| moved(view, &request.to).is_ok() && view.term >= response_term;
+            while !has_learned(&view) && started.elapsed() < TRANSFER_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);
                 view = args.node.call("Cluster", &ClusterRequest {})?;
             }
 
-            say(&moved(&names.in_view(view), names.name(&question.to))?)
+            say(&moved(&names.in_view(view), names.name(&request.to))?)
         }
         MemberCommand::Remove(args) => {
             let names = MemberNames::fetch(&args.node);

@@ -184,26 +184,27 @@ fn status(node: &NodeArgs) -> anyhow::Result<MigrationView> {
 
 /// Reports progress on standard error.
 fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> anyhow::Result<MigrationView> {
-    let mut reported = String::new();
+    let mut reported_topic = String::new();
     let mut reported_at = Instant::now();
-    let mut well_at = Instant::now();
+    let mut last_ok = Instant::now();
 
     loop {
-        let (subject, line) = match status(node) {
+        let (topic, line) = match status(node) {
             Ok(view) if !is_running(&view) => return Ok(view),
             Ok(view) if view.problem.is_empty() => {
-                well_at = Instant::now();
+                last_ok = Instant::now();
                 (view.step.clone(), step(&view))
             }
             Ok(view) => (view.problem.clone(), printable::line(&view.problem).into_owned()),
             Err(error) => (error.to_string(), printable::line(&format!("{error:#}")).into_owned()),
         };
 
-        ensure!(well_at.elapsed() < FAULT_TIME_MAX, "{line}; the cluster may still finish: see `netsy migrate status`");
+        ensure!(last_ok.elapsed() < FAULT_TIME_MAX, "{line}; the cluster may still finish: see `netsy migrate status`");
 
-        if !line.is_empty() && (subject != reported || reported_at.elapsed() >= REPORT_INTERVAL) {
+        let is_due = topic != reported_topic || reported_at.elapsed() >= REPORT_INTERVAL;
+        if is_due && !line.is_empty() {
             logs::on_stderr(&line);
-            reported = subject;
+            reported_topic = topic;
             reported_at = Instant::now();
         }
         std::thread::sleep(POLL_INTERVAL);

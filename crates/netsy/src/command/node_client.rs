@@ -54,14 +54,14 @@ pub struct NodeArgs {
 /// The files of a TLS connection. Without a CA, the node is not verified.
 struct TlsFiles {
     ca: Option<PathBuf>,
-    own: Option<KeyPairFiles>,
+    key_pair: Option<KeyPairFiles>,
 }
 
 impl TlsFiles {
     fn load(&self) -> anyhow::Result<OperatorTls> {
-        let loaded = match (&self.ca, &self.own) {
-            (Some(ca), Some(own)) => OperatorTls::load_for_any(ca, &own.cert, &own.key),
-            (ca, own) => OperatorTls::load_by_host(ca.as_deref(), own.as_ref()),
+        let loaded = match (&self.ca, &self.key_pair) {
+            (Some(ca), Some(key_pair)) => OperatorTls::load_for_any(ca, &key_pair.cert, &key_pair.key),
+            (ca, key_pair) => OperatorTls::load_by_host(ca.as_deref(), key_pair.as_ref()),
         };
         loaded.map_err(|e| anyhow!("TLS: {e}"))
     }
@@ -128,31 +128,31 @@ impl NodeArgs {
             return Ok(None);
         }
 
-        let pair = match &self.cert {
+        let (cert, key) = match &self.cert {
             Some(cert) => (Some(cert.clone()), self.key.clone()),
             None => (path("ETCDCTL_CERT"), path("ETCDCTL_KEY")),
         };
-        let own = match pair {
+        let key_pair = match (cert, key) {
             (Some(cert), Some(key)) => Some(KeyPairFiles { cert, key }),
             (None, None) => None,
             _ => bail!("only one of ETCDCTL_CERT and ETCDCTL_KEY is set: set both, or pass --cert and --key"),
         };
         let ca = self.cacert.clone().or_else(|| path("ETCDCTL_CACERT"));
 
-        let skip_variable = variable("ETCDCTL_INSECURE_SKIP_TLS_VERIFY")
+        let variable_skips_verify = variable("ETCDCTL_INSECURE_SKIP_TLS_VERIFY")
             .is_some_and(|value| value.to_str().and_then(input::boolean) == Some(true));
-        if self.insecure_skip_tls_verify || (skip_variable && self.cacert.is_none()) {
+        if self.insecure_skip_tls_verify || (variable_skips_verify && self.cacert.is_none()) {
             // The variable alone does not turn on TLS.
-            let uses_tls = wants_tls || ca.is_some() || own.is_some();
-            return Ok(uses_tls.then_some(TlsFiles { ca: None, own }));
+            let uses_tls = wants_tls || ca.is_some() || key_pair.is_some();
+            return Ok(uses_tls.then_some(TlsFiles { ca: None, key_pair }));
         }
 
         ensure!(
-            ca.is_some() || own.is_none(),
+            ca.is_some() || key_pair.is_none(),
             "a client certificate is set without a CA: set --cacert or ETCDCTL_CACERT to the CA that signed the \
              nodes' certificates"
         );
-        Ok(ca.map(|ca| TlsFiles { ca: Some(ca), own }))
+        Ok(ca.map(|ca| TlsFiles { ca: Some(ca), key_pair }))
     }
 
     /// Calls an Operator method on the first node that completes a handshake. A request that was sent is never retried
@@ -196,11 +196,11 @@ impl NodeArgs {
     /// These options as flags, for a suggested follow-up command.
     pub fn as_options(&self) -> String {
         let mut out = format!("--endpoints {}", quoted(self.endpoints().join(",")));
-        if let Ok(Some(TlsFiles { ca, own })) = self.tls_files() {
+        if let Ok(Some(TlsFiles { ca, key_pair })) = self.tls_files() {
             if ca.is_none() {
                 out.push_str(" --insecure-skip-tls-verify");
             }
-            let (cert, key) = own.map(|own| (own.cert, own.key)).unzip();
+            let (cert, key) = key_pair.map(|key_pair| (key_pair.cert, key_pair.key)).unzip();
             for (name, path) in [("--cacert", ca), ("--cert", cert), ("--key", key)] {
                 out.extend(path.map(|path| format!(" {name} {}", quoted(path.as_os_str().as_encoded_bytes()))));
             }
@@ -241,57 +241,46 @@ impl NodeArgs {
                 problems.push(format!("{endpoint}: not an http, https or unix address: write HOST:PORT"));
                 continue;
             };
-            let secure = url.is_tls();
             ensure!(
-                !secure || tls.is_some(),
+                !url.is_tls() || tls.is_some(),
                 "endpoint {endpoint}: https needs --cacert, and usually --cert and --key"
             );
 
-            let stream = match tokio::time::timeout(CONNECT_TIMEOUT, Stream::connect(url.target())).await {
-                Ok(Ok(stream)) => stream,
-                Ok(Err(error)) => {
-                    problems.push(format!("{endpoint}: {error}"));
-                    continue;
-                }
-                Err(_) => {
-                    problems.push(format!("{endpoint}: no connection within {CONNECT_TIMEOUT:?}"));
-                    continue;
-                }
-            };
-
-            let stream = match &tls {
-                // The handshake needs a timeout, because the kernel accepts connections even for a hung process.
-                Some(tls) if secure => {
-                    match tokio::time::timeout(CONNECT_TIMEOUT, tls.handshake(url.server_name(), stream)).await {
-                        Ok(Ok(connected)) => connected,
-                        // Try the next node: only this one's certificate may have expired, or be from another CA during a
-                        // rotation.
-                        Ok(Err(error)) => {
-                            problems.push(format!("{endpoint}: TLS: {error}"));
-                            continue;
-                        }
-                        Err(_) => {
-                            problems.push(format!("{endpoint}: no TLS handshake within {CONNECT_TIMEOUT:?}"));
-                            continue;
-                        }
-                    }
-                }
-                _ => Socket::Plain(stream),
-            };
-
-            let authority = if matches!(url.target(), Target::Unix(_)) { "localhost" } else { address };
-            let origin = format!("{}://{authority}", if secure { "https" } else { "http" });
-            match tokio::time::timeout(CONNECT_TIMEOUT, Connected::open(endpoint, &origin, stream)).await {
-                Ok(Ok(node)) => return Ok(node),
-                // A TLS port closes a plain-text connection.
-                Ok(Err(error)) if !secure => problems
-                    .push(format!("{endpoint}: {error:#} (if it serves with TLS, pass --cacert, --cert and --key)")),
-                Ok(Err(error)) => problems.push(format!("{endpoint}: {error:#}")),
-                Err(_) => problems.push(format!("{endpoint}: no response within {CONNECT_TIMEOUT:?}")),
+            match connect_to(endpoint, &url, address, tls.as_ref()).await {
+                Ok(node) => return Ok(node),
+                // Also after a TLS error: only this node's certificate may have expired, or be from another CA during a
+                // rotation.
+                Err(problem) => problems.push(format!("{endpoint}: {problem}")),
             }
         }
         bail!(NoNodeResponds { problems: problems.join("; ") })
     }
+}
+
+/// Connects to one `endpoint`, which parses as `url` and is `address` without its scheme. The error says what happened.
+async fn connect_to(endpoint: &str, url: &Url, address: &str, tls: Option<&OperatorTls>) -> Result<Connected, String> {
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, Stream::connect(url.target()))
+        .await
+        .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?
+        .map_err(|error| error.to_string())?;
+
+    let socket = match tls {
+        // The handshake needs a timeout, because the kernel accepts connections even for a hung process.
+        Some(tls) if url.is_tls() => tokio::time::timeout(CONNECT_TIMEOUT, tls.handshake(url.server_name(), stream))
+            .await
+            .map_err(|_| format!("no TLS handshake within {CONNECT_TIMEOUT:?}"))?
+            .map_err(|error| format!("TLS: {error}"))?,
+        _ => Socket::Plain(stream),
+    };
+
+    let authority = if matches!(url.target(), Target::Unix(_)) { "localhost" } else { address };
+    let origin = format!("{}://{authority}", if url.is_tls() { "https" } else { "http" });
+    // A TLS port closes a plain-text connection.
+    let hint = if url.is_tls() { "" } else { " (if it serves with TLS, pass --cacert, --cert and --key)" };
+    tokio::time::timeout(CONNECT_TIMEOUT, Connected::open(endpoint, &origin, socket))
+        .await
+        .map_err(|_| format!("no response within {CONNECT_TIMEOUT:?}"))?
+        .map_err(|error| format!("{error:#}{hint}"))
 }
 
 /// None of the endpoints could be reached.
@@ -458,7 +447,9 @@ mod tests {
         let variable = |name: &str| variables.iter().find(|pair| pair.0 == name).map(|pair| OsString::from(pair.1));
         let name = |path: Option<PathBuf>| path.map_or_else(|| "-".to_owned(), |path| path.display().to_string());
         match node.tls_files_with(variable) {
-            Ok(Some(TlsFiles { ca, own })) => format!("{} {}", name(ca), name(own.map(|own| own.cert))),
+            Ok(Some(TlsFiles { ca, key_pair })) => {
+                format!("{} {}", name(ca), name(key_pair.map(|key_pair| key_pair.cert)))
+            }
             Ok(None) => "no TLS".to_owned(),
             Err(error) => error.to_string(),
         }

@@ -46,6 +46,7 @@ pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow:
             clear();
         });
 
+        // Dropping the sender ends the thread above, even after a panic.
         let _running = running;
         runtime.block_on(work(progress))
     });

@@ -112,7 +112,7 @@ fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
 /// Describes what the recovery would keep and lose, and the command that confirms it.
 fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse, warnings: &str) -> String {
     let object_log = response.object_log.unwrap_or_default();
-    let own = view.own_log.unwrap_or_default();
+    let contacted_log = view.own_log.unwrap_or_default();
     let kept = response.kept.unwrap_or(object_log);
     format!(
         "\nIf {} {} declared lost, the cluster resumes from the longest remaining log:\n\
@@ -135,7 +135,7 @@ fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse, warn
         log_end(&object_log),
         view.store,
         view.seen_by,
-        log_end(&own),
+        log_end(&contacted_log),
         log_end(&kept),
         args.lost.join(","),
         response.confirm,

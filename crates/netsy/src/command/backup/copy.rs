@@ -82,30 +82,29 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
 
     // Wherever a wrapping key is configured, the backup must not be plaintext.
     source.keys.add(&target.keys);
-    if matches!(args.source.given_flag(), Some(("--bucket", _)))
-        && let Some(member) = location::member()
-    {
+    let has_bucket_flag = matches!(args.source.given_flag(), Some(("--bucket", _)));
+    if has_bucket_flag && let Some(member) = location::member() {
         source.keys.add(&member.encryption);
     }
 
     if args.follow {
         return follow::run(&source, &target, args.retention, args.tolerance(), args.listen_metrics);
     }
-    let (done, timeline, target) = progress::run(async |progress| {
+    let (backed_up, timeline, target) = progress::run(async |progress| {
         let timeline = source.open_timeline(progress).await?;
         timeline.require_known_end()?;
         let target = open_target(&source, &target, args.retention).await?;
         let verification = if args.read_all { Verification::Contents } else { Verification::Share };
-        let done = netsy_backup::backup(&timeline, target.clone(), args.retention, verification).await?;
+        let backed_up = netsy_backup::backup(&timeline, target.clone(), args.retention, verification).await?;
         progress::warn_of_damage(&timeline);
-        Ok((done, timeline, target.describe()))
+        Ok((backed_up, timeline, target.describe()))
     })?;
 
-    let checked = report(&done, &target)
+    let checked = report(&backed_up, &target)
         .and_then(|()| Ok(timeline.require_not_moved()?))
-        .and_then(|()| check_freshness(args, &timeline, Freshness::of_backup(&done)));
+        .and_then(|()| check_freshness(args, &timeline, Freshness::of_backup(&backed_up)));
     // No later run reports the gap, so no other failure may hide it.
-    match (done.copied.describe_gap(), checked) {
+    match (backed_up.copied.describe_gap(), checked) {
         (Some(gap), Ok(())) => Err(anyhow!("{target}: {gap}")),
         (Some(gap), Err(error)) => Err(anyhow!("{target}: {gap}. Also: {error:#}")),
         (None, checked) => checked,

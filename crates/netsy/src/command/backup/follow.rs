@@ -39,7 +39,7 @@ pub fn run(
             Reporter { status, failure_reported_at: Cell::new(None), is_stale: Cell::new(false), tolerance, progress };
         if let Some(address) = listen_metrics {
             let listener = TcpListener::bind(address).await.with_context(|| format!("--listen-metrics {address}"))?;
-            note(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
+            log_line(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
             tokio::spawn(follow_metrics::serve(listener, reporter.status.subscribe()));
         }
 
@@ -57,9 +57,9 @@ pub fn run(
                     }
                     reporter.report(event, &name);
                 };
-                let follow = netsy_backup::follow(source_bucket.clone(), bucket, retention.get(), progress, &report);
+                let copying = netsy_backup::follow(source_bucket.clone(), bucket, retention.get(), progress, &report);
                 tokio::select! {
-                    Err(error) = follow => return anyhow::Result::<!>::Err(error.into()),
+                    Err(error) = copying => return anyhow::Result::<!>::Err(error.into()),
                     () = removed(target) => {}
                 }
                 reporter.failed(&format!("{name}: the backup is no longer restorable: its directory was deleted"));
@@ -72,7 +72,7 @@ pub fn run(
             _ = interrupt.recv() => {}
         }
 
-        note("stopped");
+        log_line("stopped");
         Ok(())
     })
 }
@@ -83,7 +83,7 @@ async fn removed(target: &Location) {
     }
 }
 
-fn note(text: &str) {
+fn log_line(text: &str) {
     progress::clear();
     logs::on_stderr(&format!("{} {text}", utc(now())));
 }
@@ -118,7 +118,7 @@ impl Reporter<'_> {
                 // A full disk or closed pipe on standard output must not end the backup.
                 let _ = copy::report(&done, target);
                 if let Some(gap) = done.copied.describe_gap() {
-                    note(&format!("error: {target}: {gap}"));
+                    log_line(&format!("error: {target}: {gap}"));
                     self.status.send_modify(|status| status.gap_met_at = now());
                 }
             }
@@ -133,10 +133,10 @@ impl Reporter<'_> {
                     *status = Status { as_of, revision, complete_until, ..*status };
                 });
                 if self.failure_reported_at.take().is_some() {
-                    note(&format!("the backup is up to date, at revision {revision}"));
+                    log_line(&format!("the backup is up to date, at revision {revision}"));
                 }
             }
-            Followed::Expired(first) => note(&format!("deleted the points before {first}")),
+            Followed::Expired(first) => log_line(&format!("deleted the points before {first}")),
             Followed::Failed(error) => self.failed(&error),
         }
     }
@@ -145,7 +145,7 @@ impl Reporter<'_> {
         let warning = freshness::follower_warning(complete_until);
         let was_stale = self.is_stale.replace(warning.is_some());
         if !was_stale && let Some(warning) = warning {
-            note(&format!("warning: {warning}"));
+            log_line(&format!("warning: {warning}"));
         }
     }
 
@@ -154,7 +154,7 @@ impl Reporter<'_> {
         self.status.send_modify(|status| status.failures += 1);
         if self.failure_reported_at.get().is_none_or(|shown| shown.elapsed() >= REPEAT_INTERVAL) {
             self.failure_reported_at.set(Some(Instant::now()));
-            note(&format!("warning: {error}; retrying"));
+            log_line(&format!("warning: {error}; retrying"));
         }
     }
 }

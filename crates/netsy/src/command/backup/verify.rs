@@ -3,8 +3,7 @@
 use super::freshness;
 use crate::command::output::count;
 use crate::command::progress;
-use crate::command::source::location;
-use crate::command::source::location::Location;
+use crate::command::source::location::{self, Location};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{bail, ensure};
@@ -43,7 +42,8 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         reached = reached.max(Some(range.last.revision));
         say(&format!("Restorable: {range}\n"))?;
     }
-    if let (Some(range), Some(_)) = (verified.ranges.last(), verified.keys) {
+    let is_latest_restorable = verified.keys.is_some();
+    if is_latest_restorable && let Some(range) = verified.ranges.last() {
         say(&freshness::Freshness::of(&timeline, range.last).sentence())?;
     }
     if let Some(moved) = freshness::moved(&timeline) {

@@ -31,18 +31,18 @@ pub fn is_members_environment(is_live: bool) -> bool {
 
 /// Validates `arguments` and the environment as a starting member does, but writes nothing.
 pub fn settings(
-    named: &ClusterArgs,
+    args: &ClusterArgs,
     arguments: &[String],
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<(ClusterConfig, Vec<Effective>, NextStart)> {
-    ensure!(named.cluster_id.is_none(), "--cluster-id does not apply to `netsy etcd`: use --initial-cluster-token");
+    ensure!(args.cluster_id.is_none(), "--cluster-id does not apply to `netsy etcd`: use --initial-cluster-token");
     let Request::Run(flags) = flags::parse(arguments)? else {
         bail!("--help and --version are not settings: pass them to `netsy etcd`");
     };
 
     let mut sources = super::sources()?;
     // A member reads NETSY_CONFIG as a path, so only the flag may be a URL.
-    if let Some(value) = named.config.as_ref().filter(|value| sources.cluster_file.as_ref() != Some(*value)) {
+    if let Some(value) = args.config.as_ref().filter(|value| sources.cluster_file.as_ref() != Some(*value)) {
         match as_url(value) {
             Some(url) => sources.storage_url = Some(url.to_owned()),
             None => sources.cluster_file = Some(value.clone()),
@@ -91,7 +91,8 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
     let mut lines = cluster.before_flags.clone();
     for line in &mut lines {
         // The URL and etcd's defaults were merged into the file's settings.
-        if line.source == SettingSource::File && file.pointer(&format!("/{}", line.key.replace('.', "/"))).is_none() {
+        let is_in_file = file.pointer(&format!("/{}", line.key.replace('.', "/"))).is_some();
+        if line.source == SettingSource::File && !is_in_file {
             line.source = match line.key.as_str() {
                 "cluster_id" if flags.is_set("initial-cluster-token") => {
                     SettingSource::Variable("--initial-cluster-token")
@@ -104,11 +105,10 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
         }
 
         let Some((value, set_by)) = after_flags(&cluster.config, &line.key) else { continue };
-        match set_by.iter().copied().find(|flag| flags.is_set(flag.trim_start_matches('-'))) {
-            Some(flag) if value != line.value || line.source == SettingSource::Default => {
-                line.source = SettingSource::Variable(flag)
-            }
-            _ => {}
+        let given_flag = set_by.iter().copied().find(|flag| flags.is_set(flag.trim_start_matches('-')));
+        let repeats_configured_value = value == line.value && line.source != SettingSource::Default;
+        if !repeats_configured_value && let Some(flag) = given_flag {
+            line.source = SettingSource::Variable(flag);
         }
         line.value = value;
     }

@@ -79,6 +79,7 @@ impl Cluster {
         let config = &mut self.config;
         match flags.number("quota-backend-bytes", i64::MIN..=i64::MAX)? {
             None | Some(0) => {}
+            // As in etcd, a negative number turns the quota off.
             Some(bytes) => config.db_bytes_max = u64::try_from(bytes).unwrap_or(u64::MAX).min(QUOTA_BYTES_MAX),
         }
 
@@ -98,14 +99,14 @@ impl Cluster {
             None => {}
         }
 
-        if let Some(interval) = flags.duration("watch-progress-notify-interval").filter(|interval| !interval.is_zero())
-        {
+        let nonzero_duration = |name: &str| flags.duration(name).filter(|duration| !duration.is_zero());
+        if let Some(interval) = nonzero_duration("watch-progress-notify-interval") {
             config.watch_progress_interval = interval.max(WATCH_PROGRESS_INTERVAL_MIN);
         }
 
         // etcd logs a request that exceeds either.
-        let thresholds = ["warning-unary-request-duration", "warning-apply-duration"].map(|name| flags.duration(name));
-        if let Some(threshold) = thresholds.into_iter().flatten().filter(|threshold| !threshold.is_zero()).min() {
+        let thresholds = ["warning-unary-request-duration", "warning-apply-duration"].map(nonzero_duration);
+        if let Some(threshold) = thresholds.into_iter().flatten().min() {
             config.slow_request_threshold = threshold;
         }
         Ok(())
@@ -114,7 +115,7 @@ impl Cluster {
     /// A Primary counts as lost after a number of missed heartbeats, so the interval shrinks until at least two fit the timeout.
     /// Heartbeats never become rarer than configured, because a member of an older release ignores both flags.
     fn apply_timing(&mut self, flags: &Flags, is_configured: bool, warnings: &mut Vec<String>) -> anyhow::Result<()> {
-        let mut millis = |name: &str, min: u64, max: u64| {
+        let mut clamped_millis = |name: &str, min: u64, max: u64| {
             let given = flags.number(name, i64::MIN..=i64::MAX)?;
             anyhow::Ok(given.map(|given| {
                 let used = u64::try_from(given).unwrap_or(0).clamp(min, max);
@@ -125,18 +126,19 @@ impl Cluster {
             }))
         };
 
-        let heartbeat = millis("heartbeat-interval", HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX / 2)?;
-        let timeout = millis("election-timeout", 2 * HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX)?;
+        let heartbeat = clamped_millis("heartbeat-interval", HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX / 2)?;
+        let timeout = clamped_millis("election-timeout", 2 * HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX)?;
         let heartbeat = heartbeat.or((!is_configured).then_some(HEARTBEAT_MS));
         if heartbeat.is_none() && timeout.is_none() {
             return Ok(());
         }
 
         let keys = &mut self.config.keys;
-        let configured = keys.heartbeat_interval.as_millis() as u64;
-        let timeout = timeout.unwrap_or(configured * u64::from(keys.degradation_count));
-        let at_most = heartbeat.map_or(configured, |heartbeat| heartbeat.min(configured));
-        let heartbeat = timeout / timeout.div_ceil(at_most).max(2);
+        let configured_heartbeat = keys.heartbeat_interval.as_millis() as u64;
+        let timeout = timeout.unwrap_or(configured_heartbeat * u64::from(keys.degradation_count));
+        let heartbeat_max = heartbeat.map_or(configured_heartbeat, |heartbeat| heartbeat.min(configured_heartbeat));
+        let heartbeats_per_timeout = timeout.div_ceil(heartbeat_max).max(2);
+        let heartbeat = timeout / heartbeats_per_timeout;
         keys.heartbeat_interval = Duration::from_millis(heartbeat);
         keys.degradation_count = u32::try_from(timeout.div_ceil(heartbeat.max(1))).unwrap_or(u32::MAX);
         Ok(())
@@ -150,25 +152,24 @@ impl Cluster {
         };
         let Some(text) = flags.text("auto-compaction-retention") else { return Ok(()) };
 
-        let retention = match text.parse::<u64>() {
+        let duration = |text: &str| values::duration(text).map_err(|e| anyhow!("--auto-compaction-retention: {e}"));
+        let mut retention = Duration::ZERO;
+        match text.parse::<u64>() {
             Ok(revisions) if by_revision => {
-                self.revisions_kept = i64::try_from(revisions).ok().filter(|kept| *kept > 0);
-                Ok(Duration::ZERO)
+                self.revisions_kept = i64::try_from(revisions).ok().filter(|kept| *kept > 0)
             }
             // etcd reads a duration as that many revisions, in nanoseconds.
-            Err(_) if by_revision => values::duration(text).map(|duration| {
-                let revisions = i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
+            Err(_) if by_revision => {
+                let revisions = i64::try_from(duration(text)?.as_nanos()).unwrap_or(i64::MAX);
                 warnings.push(format!(
                     "--auto-compaction-retention {text:?} keeps {revisions} revisions in revision mode, as in etcd: write a \
                      number, or use periodic mode"
                 ));
                 self.revisions_kept = Some(revisions).filter(|kept| *kept > 0);
-                Duration::ZERO
-            }),
-            Ok(hours) => values::duration(&format!("{hours}h")),
-            Err(_) => values::duration(text),
-        };
-        let retention = retention.map_err(|e| anyhow!("--auto-compaction-retention: {e}"))?;
+            }
+            Ok(hours) => retention = duration(&format!("{hours}h"))?,
+            Err(_) => retention = duration(text)?,
+        }
 
         self.config.compaction_retention = retention;
         self.config.compaction_interval = retention.min(COMPACTION_INTERVAL_MAX);

@@ -9,6 +9,8 @@ use std::io::Read;
 use std::path::Path;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The section of a key that is in none.
+const TOP_LEVEL: &str = "";
 
 pub fn read(path: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
     let mut bytes = vec![];
@@ -22,30 +24,29 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
     let mut flags = Flags::default();
     for (key, value) in entries(&document(text.trim_start_matches('\u{feff}'))?)? {
         let key = key.as_str();
-        let section: fn(&str) -> String = match key {
+        let flag_name: fn(&str) -> String = match key {
             "client-transport-security" => client_flag,
             "peer-transport-security" => peer_flag,
             "socket-options" => |key| format!("socket-{key}"),
             "discovery-config" => |key| format!("discovery-{}", if key == "client" { "endpoints" } else { key }),
             _ => {
-                let unknown = set(&mut flags, key, value, false).with_context(|| key.to_owned())?;
-                warnings.extend(unknown.map(|nearest| unknown_key(key, nearest)));
+                let suggestion = set(&mut flags, TOP_LEVEL, key, value).with_context(|| key.to_owned())?;
+                warnings.extend(suggestion.map(|nearest| unknown_key(key, nearest)));
                 continue;
             }
         };
 
         for (inner, value) in entries(value).with_context(|| key.to_owned())? {
             let path = format!("{key}.{inner}");
-            let is_security = key.ends_with("-transport-security");
-            let unknown = set(&mut flags, &section(&inner), value, is_security).with_context(|| path.clone())?;
-            warnings.extend(unknown.map(|nearest| unknown_key(&path, nearest)));
+            let suggestion = set(&mut flags, key, &flag_name(&inner), value).with_context(|| path.clone())?;
+            warnings.extend(suggestion.map(|nearest| unknown_key(&path, nearest)));
         }
     }
 
     if flags.is_set("listen-client-urls") && !flags.is_set("advertise-client-urls") {
         // etcd refuses this only on the command line.
         warnings.push(format!("advertise-client-urls is not set, so the member list shows {CLIENT_URL}: set it"));
-        set(&mut flags, "advertise-client-urls", &Node::Scalar(CLIENT_URL.into()), false)?;
+        set(&mut flags, TOP_LEVEL, "advertise-client-urls", &Node::Scalar(CLIENT_URL.into()))?;
     }
     Ok(flags)
 }
@@ -68,7 +69,7 @@ fn peer_flag(key: &str) -> String {
 }
 
 /// Returns the nearest flag if `name` is unknown.
-fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow::Result<Option<&'static str>> {
+fn set(flags: &mut Flags, section: &str, name: &str, value: &Node) -> anyhow::Result<Option<&'static str>> {
     // The client section shares its schema with the peers', but clients' addresses are never checked.
     if name == "skip-client-san-verification" {
         return Ok(None);
@@ -76,8 +77,9 @@ fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow
 
     let Some(flag) = catalog::find(name) else {
         let is_off = matches!(value, Node::Null) || matches!(value.as_scalar(), Some("" | "false"));
+        let may_be_security = section.ends_with("-transport-security") || resembles_security(name);
         ensure!(
-            is_off || !(is_security || resembles_security(name)),
+            is_off || !may_be_security,
             "unknown key, which may be a security setting: remove it, or correct it; the nearest known flag is --{}",
             catalog::nearest(name)
         );

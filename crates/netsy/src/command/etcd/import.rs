@@ -42,26 +42,26 @@ impl Import<'_> {
             host: self,
         };
         match import.run(has_data).await {
-            Ok(founders) => founders.map(|founders| self.among(&founders)).transpose(),
+            Ok(founders) => founders.map(|founders| self.as_founder(&founders)).transpose(),
             // Unwrapped, because startup retries only after this type.
             Err(ImportError::Start(error)) => Err(error.into()),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn among(&self, founders: &Founders) -> anyhow::Result<Member> {
+    fn as_founder(&self, founders: &Founders) -> anyhow::Result<Member> {
         self.member.with_members(&founders.members, founders.own)
     }
 }
 
 impl Host for Import<'_> {
     fn peer_urls(&self, founders: &Founders) -> Result<Vec<String>, HostError> {
-        Ok(self.among(founders)?.advertise_peer.iter().map(ToString::to_string).collect())
+        Ok(self.as_founder(founders)?.advertise_peer.iter().map(ToString::to_string).collect())
     }
 
     fn check_etcd_stopped<'a>(&'a self, founders: &'a Founders) -> BoxFuture<'a, Result<(), HostError>> {
         Box::pin(async move {
-            let member = self.among(founders)?;
+            let member = self.as_founder(founders)?;
             guards::check_peers(&member, self.peer_tls).await.map_err(HostError::from)
         })
     }

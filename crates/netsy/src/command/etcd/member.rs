@@ -72,9 +72,9 @@ impl Member {
         })
     }
 
-    /// This member as one of the founders `members`, in which it has the ID `own`. As in etcd, the member list in a data
+    /// This member as one of the founders `members`, in which it has the ID `own_id`. As in etcd, the member list in a data
     /// directory overrides the `--initial-*` flags.
-    pub fn with_members(&self, members: &[EtcdMember], own: MemberId) -> anyhow::Result<Self> {
+    pub fn with_members(&self, members: &[EtcdMember], own_id: MemberId) -> anyhow::Result<Self> {
         let mut founder = Self { existing: false, initial_cluster: vec![], sets_advertise_peer: true, ..self.clone() };
         for member in members {
             let urls = member.peer_urls.iter().map(|url| url.parse().map_err(|e| anyhow!("etcd's member list: {e}")));
@@ -85,7 +85,7 @@ impl Member {
                 name = format!("{:x}", member.id.0);
             }
 
-            if member.id == own {
+            if member.id == own_id {
                 // etcd never uses the URL of a lone member, so the list often has an old one.
                 if members.len() == 1 && self.sets_advertise_peer {
                     urls.clone_from(&self.advertise_peer);
@@ -97,11 +97,11 @@ impl Member {
         }
 
         ensure!(
-            members.iter().any(|member| member.id == own),
+            members.iter().any(|member| member.id == own_id),
             "{} belongs to the etcd member {:x}, which is a learner or was removed: start the voting members first, then \
              move this directory away and add the member again",
             self.data_dir.display(),
-            own.0
+            own_id.0
         );
         Ok(founder)
     }

@@ -68,8 +68,15 @@ impl Names {
 #[derive(Debug)]
 pub struct TlsPlan {
     pub config: EtcdTlsConfig,
-    /// The hosts and the years of validity of a certificate that is to be generated.
-    self_signed: Option<(Vec<String>, i64)>,
+    self_signed: Option<SelfSigned>,
+}
+
+/// A certificate that is to be generated.
+#[derive(Clone, Debug)]
+struct SelfSigned {
+    hosts: Vec<String>,
+    /// How long it is valid.
+    years: i64,
 }
 
 impl TlsPlan {
@@ -106,16 +113,14 @@ impl TlsPlan {
     ) -> anyhow::Result<Option<Self>> {
         let Names { noun, cert, key, auto_tls, trusted_ca, .. } = names;
         let protocols = protocols(flags)?;
-        let all = [names.cert, names.key, names.outgoing_cert, names.outgoing_key, names.auto_tls, names.trusted_ca];
-        let first_set = all.into_iter().chain(names.restrictions()).find(|name| flags.is_set(name));
+        let files = [names.cert, names.key, names.outgoing_cert, names.outgoing_key, names.auto_tls, names.trusted_ca];
+        let given_tls_flag = files.into_iter().chain(names.restrictions()).find(|name| flags.is_set(name));
         let Some(tls_url) = listeners.iter().map(|listen| &listen.url).find(|url| url.is_tls()) else {
-            return match first_set {
-                Some(name) => bail!(
-                    "--{name} cannot be enforced, because no {noun} URL uses TLS: use https:// in --listen-{noun}-urls, \
-                     or remove the {noun} TLS flags"
-                ),
-                None => Ok(None),
-            };
+            let Some(name) = given_tls_flag else { return Ok(None) };
+            bail!(
+                "--{name} cannot be enforced, because no {noun} URL uses TLS: use https:// in --listen-{noun}-urls, \
+                 or remove the {noun} TLS flags"
+            );
         };
         for ListenUrl { url, .. } in listeners.iter().filter(|listen| !listen.url.is_tls()) {
             warnings
@@ -134,7 +139,7 @@ impl TlsPlan {
                     if names.side == Side::Peers { &member.advertise_peer } else { &member.advertise_client };
                 let urls = listeners.iter().map(|listen| &listen.url).chain(advertised);
                 let hosts = urls.map(|url| url.server_name().to_owned()).collect();
-                (self_signed::files(&member.data_dir, noun), Some((hosts, years)))
+                (self_signed::files(&member.data_dir, noun), Some(SelfSigned { hosts, years }))
             }
             None => bail!("{tls_url} has no certificate: set --{cert} and --{key}, or --{auto_tls}"),
         };
@@ -165,7 +170,7 @@ impl TlsPlan {
     /// The directory in which a start would generate a self-signed certificate.
     pub fn generates_in(&self) -> Option<&Path> {
         let is_missing = self.self_signed.is_some() && matches!(self.config.server.exist(), Ok(false));
-        self.config.server.cert.parent().filter(|_| is_missing)
+        if is_missing { self.config.server.cert.parent() } else { None }
     }
 
     /// Reads the files without creating any. `None` if a start would generate a self-signed certificate.
@@ -175,7 +180,7 @@ impl TlsPlan {
 
     /// Reads the files, after generating a self-signed certificate if there is none yet.
     pub fn load(&self) -> anyhow::Result<Arc<EtcdTls>> {
-        if let Some((hosts, years)) = self.self_signed.clone() {
+        if let Some(SelfSigned { hosts, years }) = self.self_signed.clone() {
             let created = self_signed::create_if_missing(&self.config.server, hosts, years);
             created.with_context(|| format!("cannot create the certificate {}", self.config.server.cert.display()))?;
         }

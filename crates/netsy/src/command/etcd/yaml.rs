@@ -62,20 +62,17 @@ fn merged(items: Vec<Node>, budget: &mut usize) -> anyhow::Result<Vec<Node>> {
     let mut result = BTreeMap::new();
     let mut written = BTreeSet::new();
     for pair @ [key, value] in pairs {
+        let name = key.as_scalar();
+        if name != Some(MERGE_KEY) {
+            ensure!(written.insert(name), "{} is given twice: keep one", name.unwrap_or("a key"));
+            result.insert(name, pair);
+            continue;
+        }
+
         let sources = match value {
-            _ if key.as_scalar() != Some(MERGE_KEY) => {
-                ensure!(
-                    written.insert(key.as_scalar()),
-                    "{} is given twice: keep one",
-                    key.as_scalar().unwrap_or("a key")
-                );
-                result.insert(key.as_scalar(), pair);
-                continue;
-            }
-            Node::List(sources) => sources,
+            Node::List(sources) => &sources[..],
             source => std::slice::from_ref(source),
         };
-
         for source in sources.iter().rev() {
             let Node::Map(source) = source else { bail!("{MERGE_KEY} takes a mapping or a list of mappings") };
             *budget = budget.checked_sub(1 + source.len() / 2).context("merges too many keys: write the values out")?;
@@ -113,12 +110,22 @@ fn tab_before(text: &str, error: &ScanError) -> Option<usize> {
     before.ends_with(':').then_some(before.len())
 }
 
+/// A list or mapping whose end has not been read yet.
+#[derive(Default)]
+struct OpenCollection {
+    /// 0 without an anchor.
+    anchor: usize,
+    items: Vec<Node>,
+    /// The depth of its deepest item.
+    depth: usize,
+}
+
 fn tree(text: &str) -> anyhow::Result<Node> {
     let mut merge_budget = MERGED_KEYS_MAX;
     let mut parser = Parser::new_from_str(text);
     let mut anchors = HashMap::new();
-    // The collections that are open, each with its anchor and the depth of its deepest item. The outermost holds the documents.
-    let mut open: Vec<(usize, Vec<Node>, usize)> = vec![(0, vec![], 0)];
+    // The outermost collection holds the documents.
+    let mut open = vec![OpenCollection::default()];
 
     loop {
         let (event, _) = parser.next_token()?;
@@ -134,11 +141,11 @@ fn tree(text: &str) -> anyhow::Result<Node> {
             }
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
                 ensure!(open.len() <= DEPTH_MAX, "is nested more than {DEPTH_MAX} levels deep: name etcd's YAML file");
-                open.push((anchor, vec![], 0));
+                open.push(OpenCollection { anchor, ..OpenCollection::default() });
                 continue;
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                let (anchor, items, depth) = open.pop().context("is not valid YAML")?;
+                let OpenCollection { anchor, items, depth } = open.pop().context("is not valid YAML")?;
                 match event {
                     Event::MappingEnd => (anchor, Node::Map(merged(items, &mut merge_budget)?.into()), depth + 1),
                     _ => (anchor, Node::List(items.into()), depth + 1),
@@ -150,12 +157,12 @@ fn tree(text: &str) -> anyhow::Result<Node> {
         if anchor != 0 {
             anchors.insert(anchor, (node.clone(), depth));
         }
-        let (_, items, deepest) = open.last_mut().context("is not valid YAML")?;
-        items.push(node);
-        *deepest = depth.max(*deepest);
+        let parent = open.last_mut().context("is not valid YAML")?;
+        parent.items.push(node);
+        parent.depth = parent.depth.max(depth);
     }
 
-    let mut documents = open.into_iter().flat_map(|(_, nodes, _)| nodes).filter(|node| !matches!(node, Node::Null));
+    let mut documents = open.into_iter().flat_map(|root| root.items).filter(|node| !matches!(node, Node::Null));
     let first = documents.next().unwrap_or(Node::Null);
     ensure!(documents.next().is_none(), "has several YAML documents: keep one");
     Ok(first)

@@ -46,7 +46,7 @@ fn ended_after(deletion: &Deletion, since: Option<Point>) -> bool {
 }
 
 /// Says where the keys were.
-pub fn place(deletion: &Deletion, layout: &Layout) -> String {
+pub fn describe_scope(deletion: &Deletion, layout: &Layout) -> String {
     let own = Subject::of_scope(&deletion.scope, layout.clone());
     let place = match (own.namespaces.first(), own.crds.first(), &deletion.scope) {
         (Some(name), ..) => format!("in the namespace {}", text(name.as_bytes())),
@@ -93,5 +93,5 @@ pub fn entry(deletion: &Deletion, layout: &Layout, commands: &Commands, is_json:
 
     let cause = output::cause(&deletion.writer, None).map(|cause| format!("  {cause}")).unwrap_or_default();
     let command = command.map(|command| format!("\n    {command}")).unwrap_or_default();
-    format!("{time}  {} {}{cause}{command}", count(deletion.count, "key"), place(deletion, layout))
+    format!("{time}  {} {}{cause}{command}", count(deletion.count, "key"), describe_scope(deletion, layout))
 }

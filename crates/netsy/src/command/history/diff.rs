@@ -57,7 +57,8 @@ pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
         let outer = subject.outer_scopes();
         let Comparison { diff, values, has_keys } =
             netsy_undo::compare(&timeline, points, outer.common_prefix(), &|key| subject.contains(key)).await?;
-        if diff.changes.is_empty() && !has_keys && !outer.common_prefix().is_empty() {
+        let matches_nothing = diff.changes.is_empty() && !has_keys;
+        if matches_nothing && !outer.common_prefix().is_empty() {
             source::warn_of_unmatched(&timeline, Point::Revision(diff.to.revision), &subject.named_scopes()).await?;
         }
         progress::warn_of_damage(&timeline);
@@ -103,12 +104,12 @@ fn line(change: &Change, [old, new]: &[Values; 2], args: &DiffArgs) -> io::Resul
     }
 
     let key = &change.key[..];
-    let manager =
-        after.as_ref().and_then(|new| netsy_undo::manager(before.as_ref().map(|kv| &kv.value[..]), &new.value));
+    let old_value = before.as_ref().map(|kv| &kv.value[..]);
+    let new_value = after.as_ref().map(|kv| &kv.value[..]);
+    let manager = new_value.and_then(|new_value| netsy_undo::manager(old_value, new_value));
     let summary = |kv: &KeyValue, manager| args.view.summary(key, &kv.value, kv.lease, manager);
-    let values = [before.as_ref().map(|kv| summary(kv, None)), after.as_ref().map(|kv| summary(kv, manager))];
-    let values: Vec<String> = values.into_iter().flatten().collect();
-    let details =
-        args.view.details(key, before.as_ref().map(|kv| &kv.value[..]), after.as_ref().map(|kv| &kv.value[..]))?;
-    Ok(format!("{mark} {}  {}{details}", output::text(key), values.join(" -> ")))
+    let summaries = [before.as_ref().map(|kv| summary(kv, None)), after.as_ref().map(|kv| summary(kv, manager))];
+    let summaries: Vec<String> = summaries.into_iter().flatten().collect();
+    let details = args.view.details(key, old_value, new_value)?;
+    Ok(format!("{mark} {}  {}{details}", output::text(key), summaries.join(" -> ")))
 }

@@ -98,27 +98,28 @@ async fn list_changes(
 ) -> anyhow::Result<(usize, Vec<Range>)> {
     // Scripts read one line for each change, so they get only the last command, and on standard error.
     let lists_commands = args.json || io::stdout().is_terminal();
-    let mut unlisted = None;
+    let mut last_command = None;
     let mut changes = 0;
     let print = |change: &KeyChange<'_>| -> io::Result<()> {
         changes += 1;
         let mut command = change.inverse().and_then(|inverse| commands.inverse(change.key, inverse));
         if !lists_commands && let Some(command) = command.take() {
-            unlisted = Some((change.row.revision, command));
+            last_command = Some((change.row.revision, command));
         }
 
         let line = if args.json {
             json_line(change, args, command)
         } else {
             let command = command.map(|command| format!("\n    undo: {command}")).unwrap_or_default();
-            line(change, args, subject.only_key().is_none())? + &command
+            let has_many_keys = subject.only_key().is_none();
+            line(change, args, has_many_keys)? + &command
         };
         progress::clear();
         writeln!(io::stdout(), "{line}")
     };
     let ranges = netsy_undo::changes(timeline, subject, args.since, print).await?;
 
-    if let Some((revision, command)) = unlisted {
+    if let Some((revision, command)) = last_command {
         progress::clear();
         logs::on_stderr(&format!("to undo the change of revision {revision}: {command}"));
     }

@@ -82,30 +82,32 @@ impl ChangeViewArgs {
     /// so only a terminal or a decoder gets more lines.
     pub fn details(&self, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) -> io::Result<String> {
         let is_expanded = self.view.decoder.is_some() || io::stdout().is_terminal();
-        let hide = before.into_iter().chain(after).any(|value| self.view.secrets.hides(key, value));
-        let is_whole = |value: &[u8]| value.len() <= output::PRINTED_BYTES_MAX && Object::of(value).is_none();
+        let is_secret = before.into_iter().chain(after).any(|value| self.view.secrets.hides(key, value));
+        let fits_summary = |value: &[u8]| value.len() <= output::PRINTED_BYTES_MAX && Object::of(value).is_none();
 
-        let (mut found, is_legible) = match (before, after) {
-            _ if self.view.decoder.is_some() && !hide => {
+        let (mut differences, summaries_show_both) = match (before, after) {
+            _ if self.view.decoder.is_some() && !is_secret => {
                 let decoded = |value: Option<&[u8]>| value.map_or(Ok(vec![]), |value| self.view.decoded(key, value));
                 (netsy_undo::differences(&decoded(before)?, &decoded(after)?, false), false)
             }
             (Some(before), Some(after)) => {
-                (netsy_undo::differences(before, after, hide), is_whole(before) && is_whole(after))
+                (netsy_undo::differences(before, after, is_secret), fits_summary(before) && fits_summary(after))
             }
             _ => return Ok(String::new()),
         };
-        if found.is_empty() || (is_legible && (!is_expanded || found[0].place.is_empty())) {
+        let Some(first) = differences.first() else { return Ok(String::new()) };
+        let is_single_line = first.place.is_empty();
+        if summaries_show_both && (!is_expanded || is_single_line) {
             return Ok(String::new());
         }
 
-        let folded = found.extract_if(.., |difference| difference.is_minor && !self.all_fields).count();
-        let mut lines: Vec<String> = found.iter().take(DIFFERENCES_MAX).map(line).collect();
-        if found.len() > DIFFERENCES_MAX {
-            lines.push(format!("and {} more: see `netsy get`", found.len() - DIFFERENCES_MAX));
+        let omitted = differences.extract_if(.., |difference| difference.is_minor && !self.all_fields).count();
+        let mut lines: Vec<String> = differences.iter().take(DIFFERENCES_MAX).map(line).collect();
+        if differences.len() > DIFFERENCES_MAX {
+            lines.push(format!("and {} more: see `netsy get`", differences.len() - DIFFERENCES_MAX));
         }
-        if folded > 0 {
-            lines.push(format!("({} of status or bookkeeping: pass --all-fields)", output::count(folded, "field")));
+        if omitted > 0 {
+            lines.push(format!("({} of status or bookkeeping: pass --all-fields)", output::count(omitted, "field")));
         }
 
         Ok(if is_expanded { format!("\n    {}", lines.join("\n    ")) } else { format!("  | {}", lines.join(" | ")) })

@@ -236,20 +236,20 @@ fn parse_with(location: &str, variables: Variables) -> anyhow::Result<Location> 
     let location = input::trim(location);
     input::refuse_comment("the location", location)?;
 
-    match local_path(location) {
-        Some(path) if path.as_os_str().is_empty() => bail!("the location is empty: {FORMS}"),
-        Some(path) if path.is_file() => return cluster_file(path, variables),
-        Some(path) => {
-            // A backup would otherwise succeed, into a new local directory.
-            let lower = location.to_ascii_lowercase();
-            let is_url =
-                ["s3:", "gs:", "az:", "file:"].iter().any(|scheme| lower.starts_with(scheme)) && !lower.contains("://");
-            let is_mistyped = is_url || lower.ends_with(".json") || lower.ends_with(".jsonc");
-            ensure!(!is_mistyped || path.exists(), "{location:?} is neither a URL nor an existing file: {FORMS}");
-            logs::config_warnings(input::path_warning("the path", path).as_slice());
-            return Location::of(BucketConfig::file(path));
+    if let Some(path) = local_path(location) {
+        ensure!(!path.as_os_str().is_empty(), "the location is empty: {FORMS}");
+        if path.is_file() {
+            return cluster_file(path, variables);
         }
-        None => {}
+
+        // A backup would otherwise succeed, into a new local directory.
+        let lower = location.to_ascii_lowercase();
+        let has_scheme = ["s3:", "gs:", "az:", "file:"].iter().any(|scheme| lower.starts_with(scheme));
+        let is_mistyped_url = has_scheme && !lower.contains("://");
+        let is_mistyped = is_mistyped_url || lower.ends_with(".json") || lower.ends_with(".jsonc");
+        ensure!(!is_mistyped || path.exists(), "{location:?} is neither a URL nor an existing file: {FORMS}");
+        logs::config_warnings(input::path_warning("the path", path).as_slice());
+        return Location::of(BucketConfig::file(path));
     }
 
     // The URL is not echoed, since it may hold a secret.

@@ -95,11 +95,8 @@ impl Commands {
         if !names.is_empty() {
             flags.push(format!("-- {}", names.join(" ")));
         }
-        self.command(
-            &format!("revert --to={to} --changed-in={ranges}"),
-            subject.named_scopes().first()?,
-            flags.join(" "),
-        )
+        let start = format!("revert --to={to} --changed-in={ranges}");
+        self.command(&start, subject.named_scopes().first()?, flags.join(" "))
     }
 
     /// Prints a Kubernetes object as it was at a revision.

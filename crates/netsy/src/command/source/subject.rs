@@ -36,7 +36,7 @@ impl SubjectArgs {
         }
 
         let mut subject = Subject::new(Selection { scopes: vec![], excluded: selection.excluded }, layout.clone());
-        let mut is_qualifier = false;
+        let mut namespace_qualifies_key = false;
         for scope in selection.scopes {
             let Scope::Key(word) = &scope else {
                 subject.selection.scopes.push(scope);
@@ -56,10 +56,10 @@ impl SubjectArgs {
                 [key] => subject.selection.scopes.push(Scope::Key(key.clone())),
                 _ => bail!("{} may be in any of several namespaces: pass --namespace once", text(word)),
             }
-            is_qualifier |= !keys.is_empty();
+            namespace_qualifies_key |= !keys.is_empty();
         }
 
-        if !is_qualifier {
+        if !namespace_qualifies_key {
             subject.namespaces.extend(self.namespace.iter().cloned());
         }
         Ok(subject)

@@ -71,20 +71,21 @@ pub fn parse(text: &str, local: Option<&TimeZone>) -> Result<Timestamp, TimeErro
 
     let mut words = Words::default();
     let lower = text.to_ascii_lowercase();
-    let all = || lower.split_whitespace().map(|word| word.trim_end_matches(','));
-    for word in all() {
-        match words.take(word) {
+    let each_word = || lower.split_whitespace().map(|word| word.trim_end_matches(','));
+    for word in each_word() {
+        match words.add_word(word) {
             Some(()) => {}
             None if AMBIGUOUS_ZONES.contains(&word) => return Err(TimeError::AmbiguousZone(word.to_owned())),
             None => return Err(TimeError::UnknownWord(word.to_owned())),
         }
     }
 
+    // A zone's name is ambiguous if the local zone has the same name and another offset.
     let named_offset = if words.offset.is_none() { words.zone } else { None };
     let time = words.timestamp()?;
     if let (Some(offset), Some(local)) = (named_offset, local.map(|local| local.to_offset_info(time)))
         && offset != local.offset().seconds()
-        && let Some(name) = all().find(|word| word.eq_ignore_ascii_case(local.abbreviation()))
+        && let Some(name) = each_word().find(|word| word.eq_ignore_ascii_case(local.abbreviation()))
     {
         return Err(TimeError::AmbiguousZone(name.to_owned()));
     }
@@ -153,7 +154,8 @@ fn set<T>(field: &mut Option<T>, value: T) -> Option<()> {
 }
 
 impl Words {
-    fn take(&mut self, word: &str) -> Option<()> {
+    /// `None` if the word is not understood, or sets a field for the second time.
+    fn add_word(&mut self, word: &str) -> Option<()> {
         let number_in = |names: &[&str]| names.iter().position(|name| *name == word).map(|at| at as i8 + 1);
         if let Some(month) = number_in(&MONTHS) {
             return set(&mut self.month, month);
@@ -176,16 +178,18 @@ impl Words {
             [b'+' | b'-', ..] => set(&mut self.offset, offset_seconds(word)?),
             [_, _, _, _] if !word.contains(':') => set(&mut self.year, word.parse().ok()?),
             [_] | [_, _] => set(&mut self.day, word.parse().ok()?),
+            // A date like 2027-01-05, to which `t` may attach a time.
             [_, _, _, _, b'-' | b'/', ..] => {
                 let (date, time) = word.split_once('t').map_or((word, None), |(date, time)| (date, Some(time)));
                 set(&mut self.date, date.replace('/', "-").parse().ok()?)?;
-                time.map_or(Some(()), |time| self.take(time))
+                time.map_or(Some(()), |time| self.add_word(time))
             }
+            // A time like 8:50, to which a zone may be attached.
             _ => {
                 let (time, zone) = word.split_at(word.find(['+', '-', 'z']).unwrap_or(word.len()));
                 let padding = if time.find(':')? == 1 { "0" } else { "" };
                 set(&mut self.time, format!("{padding}{time}").parse().ok()?)?;
-                if zone.is_empty() { Some(()) } else { self.take(zone) }
+                if zone.is_empty() { Some(()) } else { self.add_word(zone) }
             }
         }
     }

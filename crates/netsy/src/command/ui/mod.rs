@@ -62,11 +62,11 @@ pub fn run(args: &UiArgs) -> anyhow::Result<()> {
         logs::on_stderr("Open that address in a browser. Whoever has it can read every key. Ctrl-C stops netsy ui.");
         let mut window = Window::Newest;
         loop {
-            let mut shown = None;
+            let mut loaded_start = None;
             let phase = match load(opened, &source, args, window).await {
                 Ok(history) => {
                     window = Window::From(history.start);
-                    shown = Some(history.start);
+                    loaded_start = Some(history.start);
                     Phase::Ready(Arc::new(history))
                 }
                 Err(error) => {
@@ -83,7 +83,7 @@ pub fn run(args: &UiArgs) -> anyhow::Result<()> {
 
             progress.begin(progress::FOLLOWING);
             progress::clear();
-            if let (Reload::WithOlder, Some(start)) = (site.serve_until_reload(phase).await, shown) {
+            if let (Reload::WithOlder, Some(start)) = (site.serve_until_reload(phase).await, loaded_start) {
                 window = Window::Before(start);
             }
             progress.begin("opening");

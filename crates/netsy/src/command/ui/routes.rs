@@ -99,12 +99,12 @@ impl History {
 
         let mut rows: Vec<Value> = vec![];
         for deletion in selected.iter().rev().skip(query.offset()?).take(DELETIONS_PER_PAGE) {
-            let place = deleted::place(deletion, &self.layout);
+            let scope = deleted::describe_scope(deletion, &self.layout);
             rows.push(json!({
                 "range": deletion.revisions.to_string(),
                 "before": moment(deletion.before),
                 "keys": deletion.count,
-                "place": &place[..place.floor_char_boundary(TEXT_BYTES_MAX)],
+                "place": &scope[..scope.floor_char_boundary(TEXT_BYTES_MAX)],
                 "cause": output::cause(&deletion.writer, None),
                 "id": query::encode(deletion.scope.bytes()),
                 "is_key": matches!(deletion.scope, Scope::Key(_)),
@@ -220,24 +220,24 @@ impl History {
         let value = self.index.value(record)?;
         let object = Object::of(&value);
 
-        let mut found: Vec<Difference> = vec![];
+        let mut all_differences: Vec<Difference> = vec![];
         let creates_key = record.version == 1;
         let mut manager = if creates_key { netsy_undo::manager(None, &value) } else { None };
         if let Some(previous) = previous.filter(|previous| previous.is_put() && record.is_put()) {
             let before = self.index.value(previous)?;
             manager = netsy_undo::manager(Some(&before), &value);
-            let hide = self.secrets.hides(key, &before) || self.secrets.hides(key, &value);
-            found = netsy_undo::differences(&before, &value, hide);
+            let is_secret = self.secrets.hides(key, &before) || self.secrets.hides(key, &value);
+            all_differences = netsy_undo::differences(&before, &value, is_secret);
         }
 
-        let differences: Vec<Value> = found.iter().take(DIFFERENCES_MAX).map(difference).collect();
+        let differences: Vec<Value> = all_differences.iter().take(DIFFERENCES_MAX).map(difference).collect();
         let kind = object.as_ref().map(|object| shown(object.kind.as_bytes()));
         let manager = manager.map(|manager| shown(manager.as_bytes()));
         let lease = (record.lease.0 != 0).then(|| format!("{:016x}", record.lease.0));
         let ended_lease = (!record.is_put() && record.lease.0 != 0).then_some(record.lease.0);
         let cause = output::cause(&self.index.writer(record)?, ended_lease);
         let is_terminating = object.is_some_and(|object| object.is_being_deleted);
-        let point = if record.is_put() && !is_terminating { self.index.point_with(record)? } else { None };
+        let revert_point = if record.is_put() && !is_terminating { self.index.point_with(record)? } else { None };
 
         Ok(json!({
             "revision": record.revision.to_string(),
@@ -252,8 +252,8 @@ impl History {
             "is_hidden": self.secrets.hides(key, &value),
             "differences": differences,
             "undo": self.index.inverse(record)?.map(undo),
-            "revert": point.map(Inverse::Revert).map(undo),
-            "more_differences": found.len().saturating_sub(DIFFERENCES_MAX),
+            "revert": revert_point.map(Inverse::Revert).map(undo),
+            "more_differences": all_differences.len().saturating_sub(DIFFERENCES_MAX),
         }))
     }
 

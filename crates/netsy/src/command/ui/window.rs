@@ -34,24 +34,24 @@ impl Window {
             let has_older = starts.iter().any(|other| *other < start) && index.losses.omitted.is_empty();
             Ok(Indexed { index, start, has_older })
         };
-        let before = |start: Revision| starts.iter().copied().find(|other| *other < start).unwrap_or(start);
+        let next_older_start = |start: Revision| starts.iter().copied().find(|other| *other < start).unwrap_or(start);
 
         match self {
             Self::From(start) => return read(start).await,
-            Self::Before(start) => return read(before(start)).await,
+            Self::Before(start) => return read(next_older_start(start)).await,
             Self::Newest if since.is_some() => {
                 return read(timeline.windows(since).await?.pop().unwrap_or_default()).await;
             }
             Self::Newest => {}
         }
 
-        let mut start = before(Revision(i64::MAX));
+        let mut start = next_older_start(Revision(i64::MAX));
         loop {
             let indexed = read(start).await?;
             if !indexed.has_older || is_enough(&indexed.index, everything) {
                 return Ok(indexed);
             }
-            start = before(start);
+            start = next_older_start(start);
         }
     }
 }

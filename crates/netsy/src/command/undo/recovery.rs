@@ -119,31 +119,21 @@ fn left_to_operator<'a>(plan: &'a UndoPlan, review: &'a Review, commands: &Comma
 
     for (step, skip) in &plan.skipped {
         let point = plan.point_of(step);
-        let fault = match skip {
+        let get_manifest = || commands.get_manifest(&step.key, point).unwrap_or_default();
+        let delete = || kubectl("delete", &step.key, &plan.layout);
+        let remedy = match skip {
             Skip::AddressTaken { .. } => format!(
-                "{}. Remove that field from its manifest, and pass the rest to `kubectl apply -f -`. To get the \
-                 manifest: {}",
-                report::reason(skip),
-                commands.get_manifest(&step.key, point).unwrap_or_default()
+                "Remove that field from its manifest, and pass the rest to `kubectl apply -f -`. To get the manifest: {}",
+                get_manifest()
             ),
-            Skip::OtherEncoding => format!(
-                "{}. Pass its manifest to `kubectl replace -f -`. To get the manifest: {}",
-                report::reason(skip),
-                commands.get_manifest(&step.key, point).unwrap_or_default()
-            ),
-            Skip::HiddenFinalizers => format!(
-                "{}. Run `{}`, and then this command again",
-                report::reason(skip),
-                kubectl("delete", &step.key, &plan.layout)
-            ),
-            Skip::NamedHolder => format!(
-                "{}. If that is intended, run `{}`, and then this command again",
-                report::reason(skip),
-                kubectl("delete", &step.key, &plan.layout)
-            ),
+            Skip::OtherEncoding => {
+                format!("Pass its manifest to `kubectl replace -f -`. To get the manifest: {}", get_manifest())
+            }
+            Skip::HiddenFinalizers => format!("Run `{}`, and then this command again", delete()),
+            Skip::NamedHolder => format!("If that is intended, run `{}`, and then this command again", delete()),
             _ => continue,
         };
-        faults.push((&step.key[..], fault));
+        faults.push((&step.key[..], format!("{}. {remedy}", report::reason(skip))));
     }
     faults
 }

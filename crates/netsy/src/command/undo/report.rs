@@ -96,10 +96,10 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
     let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
     let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
     let kept = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).count();
-    let later = "leave out --to to get the keys as they were just before their deletion";
-    let all = [
-        keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
-        keys(&review.created_later).map(|keys| format!("the plan lacks {keys}, created after its point: {later}")),
+    let remedy = "leave out --to to get the keys as they were just before their deletion";
+    let warnings = [
+        keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {remedy}")),
+        keys(&review.created_later).map(|keys| format!("the plan lacks {keys}, created after its point: {remedy}")),
         keys(&review.missing)
             .map(|keys| format!("objects of the plan need the deleted {keys}, so the command will fail: add --namespace or --crd")),
         (!review.unknown_owners.is_empty()).then(|| {
@@ -134,7 +134,7 @@ pub fn warnings(plan: &UndoPlan, review: &Review, commands: &Commands) -> Vec<St
     ];
 
     let remainders = review.remainders.iter().map(|rest| remainder(rest, commands));
-    remainders.chain(all.into_iter().flatten()).collect()
+    remainders.chain(warnings.into_iter().flatten()).collect()
 }
 
 /// Prints the [`warnings`], and those about how the plan will be written.

@@ -54,6 +54,7 @@ fn plan_and_write(args: &RevertArgs, run: &mut Run<'_>) -> anyhow::Result<()> {
         to = Point::Revision(prepared.plan.at.revision);
         run.recovery.add(&review);
 
+        // Once volumes have been protected, the rest needs a new plan.
         if run.protect_volumes(&prepared, &review, |run| present(run, &subject, &prepared, &review))? {
             await_sweep(run);
             continue;
@@ -67,8 +68,9 @@ fn plan_and_write(args: &RevertArgs, run: &mut Run<'_>) -> anyhow::Result<()> {
         }
 
         let has_created = prepared.plan.steps.iter().any(|step| step.action() == Action::Create);
-        let has_revived = run.note_revivals(&prepared, &written)?;
-        if has_revived || (has_created && !run.revived_containers().is_empty()) {
+        let has_revived = run.record_revivals(&prepared, &written)?;
+        let may_be_deleted_again = has_revived || (has_created && !run.revived_containers().is_empty());
+        if may_be_deleted_again {
             announce_next_plan()?;
             await_sweep(run);
             continue;
@@ -133,22 +135,22 @@ fn check_keys(
         return Ok(());
     }
 
-    let mut left = progress::run(async |progress| {
+    let mut problems = progress::run(async |progress| {
         Ok(netsy_undo::problems(&undo.connect().await?, prepared, written, review, progress).await?)
     })
     .context("the plan was written, but it is not known whether the objects have stayed")?;
 
-    let unwritten = left.iter().filter(|problem| prepared.plan.step_for(problem.key).is_some()).count();
+    let unwritten = problems.iter().filter(|problem| prepared.plan.step_for(problem.key).is_some()).count();
     say(&format!("Reverted {}.\n", count(prepared.plan.steps.len() - unwritten, "key")))?;
-    left.retain(|problem| !problem.is_derived || subject.selection.names(problem.key));
-    for problem in &left {
+    problems.retain(|problem| !problem.is_derived || subject.selection.names(problem.key));
+    for problem in &problems {
         logs::on_stderr(&format!("not reverted: {}: {}", text(problem.key), problem.reason));
     }
 
     // A new plan helps only with the keys that have changed.
-    let has_changed = left.iter().any(|problem| matches!(problem.reason, ProblemReason::Changed));
+    let has_changed = problems.iter().any(|problem| matches!(problem.reason, ProblemReason::Changed));
     let remedy = if has_changed { "run the command again for those that changed" } else { "see above" };
-    ensure!(left.is_empty(), "{} not reverted: {remedy}", count(left.len(), "key"));
+    ensure!(problems.is_empty(), "{} not reverted: {remedy}", count(problems.len(), "key"));
     Ok(())
 }
 
@@ -210,11 +212,11 @@ async fn plan(
     // A mistyped exclusion would revert the keys that it was meant to protect, and an unknown key may be the rest of an
     // unquoted --to.
     let is_given_prefix = |scope: &Scope| matches!(scope, Scope::Prefix(_)) && subject.selection.scopes.contains(scope);
-    let (empty, mut fatal): (Vec<_>, Vec<_>) = review.unmatched.iter().cloned().partition(is_given_prefix);
-    fatal.extend(review.unused_exclusions.iter().cloned().map(Scope::Prefix));
+    let (empty_prefixes, mut mistyped): (Vec<_>, Vec<_>) = review.unmatched.iter().cloned().partition(is_given_prefix);
+    mistyped.extend(review.unused_exclusions.iter().cloned().map(Scope::Prefix));
     let point = Point::Revision(plan.at.revision);
-    let mistakes = source::unmatched(timeline, point, &fatal).await?;
+    let mistakes = source::unmatched(timeline, point, &mistyped).await?;
     ensure!(mistakes.is_empty(), "{}. Correct the selection, and quote a --to with spaces", mistakes.join("; "));
-    source::warn_of_unmatched(timeline, point, &empty).await?;
+    source::warn_of_unmatched(timeline, point, &empty_prefixes).await?;
     Ok(planned)
 }

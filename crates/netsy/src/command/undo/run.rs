@@ -90,7 +90,7 @@ impl<'a> Run<'a> {
         if self.is_first_plan() {
             present(self)?;
             self.args.confirm()?;
-            self.note_confirmed(prepared);
+            self.record_confirmed(prepared);
         }
 
         let protection = self.protection.get_or_insert_default();
@@ -116,7 +116,7 @@ impl<'a> Run<'a> {
         Ok(true)
     }
 
-    fn note_confirmed(&mut self, prepared: &Prepared) {
+    fn record_confirmed(&mut self, prepared: &Prepared) {
         self.confirmed.extend(prepared.plan.steps.iter().map(|step| step.key.clone()));
     }
 
@@ -128,18 +128,18 @@ impl<'a> Run<'a> {
             return Ok(vec![]);
         }
 
-        let has_space = progress::run(async |_| match prepared.shortage(&args.connect().await?).await? {
+        let space_checked = progress::run(async |_| match prepared.shortage(&args.connect().await?).await? {
             Some(shortage) => bail!(report::shortage(&shortage)),
             None => Ok(()),
         });
         if args.dry_run {
             // A dry run succeeds with any plan, so that scripts can list it.
-            if let Err(error) = has_space {
+            if let Err(error) = space_checked {
                 logs::on_stderr(&format!("warning: {error:#}"));
             }
             return Ok(vec![]);
         }
-        has_space?;
+        space_checked?;
 
         if !prepared.plan.steps.iter().all(|step| self.confirmed.contains(&step.key)) {
             args.confirm()?;
@@ -172,7 +172,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns whether the plan has revived a further container, and if so remembers what it has written.
-    pub fn note_revivals(&mut self, prepared: &Prepared, written: &[Written]) -> anyhow::Result<bool> {
+    pub fn record_revivals(&mut self, prepared: &Prepared, written: &[Written]) -> anyhow::Result<bool> {
         let known = self.revived_containers();
         let mut revived = prepared.revived_containers(written)?;
         revived.retain(|key| !known.contains(key));
@@ -187,7 +187,7 @@ impl<'a> Run<'a> {
                 protection.written.insert(step.key.clone(), *revision);
             }
         }
-        self.note_confirmed(prepared);
+        self.record_confirmed(prepared);
         Ok(true)
     }
 

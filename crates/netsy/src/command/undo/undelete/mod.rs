@@ -158,7 +158,7 @@ impl Undelete<'_, '_> {
         if self.args.undo.dry_run {
             return Ok(Outcome::Done);
         }
-        if self.run.note_revivals(prepared, &written)? {
+        if self.run.record_revivals(prepared, &written)? {
             return Ok(Outcome::Revived);
         }
 
@@ -169,8 +169,8 @@ impl Undelete<'_, '_> {
     fn check_objects(&self, proposal: &Proposal, written: &[Written]) -> anyhow::Result<()> {
         let Proposal { prepared, review, subject, .. } = proposal;
         let plan = &prepared.plan;
-        let earlier = self.run.protection.iter().flat_map(|protection| protection.written.keys());
-        let total = plan.steps.len() + earlier.filter(|key| plan.step_for(key).is_none()).count();
+        let written_earlier = self.run.protection.iter().flat_map(|protection| protection.written.keys());
+        let total = plan.steps.len() + written_earlier.filter(|key| plan.step_for(key).is_none()).count();
         if total == 0 {
             return Ok(());
         }
@@ -186,8 +186,8 @@ impl Undelete<'_, '_> {
             problem.is_derived &= !subject.selection.names(problem.key);
         }
 
-        let back = total - problems.iter().filter(|problem| plan.step_for(problem.key).is_some()).count();
-        say(&format!("Undeleted {}.\n", count(back, "key")))?;
+        let undeleted = total - problems.iter().filter(|problem| plan.step_for(problem.key).is_some()).count();
+        say(&format!("Undeleted {}.\n", count(undeleted, "key")))?;
         for problem in &problems {
             let verdict = if problem.is_derived { "left to its controller" } else { "not undeleted" };
             logs::on_stderr(&format!("{verdict}: {}: {}", text(problem.key), problem.reason));
@@ -195,8 +195,9 @@ impl Undelete<'_, '_> {
 
         problems.retain(|problem| !problem.is_derived);
         let failed = count(problems.len(), "key");
+        let has_other_writer = problems.iter().any(|problem| !matches!(problem.reason, ProblemReason::Failed(_)));
         ensure!(
-            problems.iter().all(|problem| matches!(problem.reason, ProblemReason::Failed(_))),
+            !has_other_writer,
             "{failed} not undeleted: stop whatever writes or deletes them, remove any replacements, and run the command \
              again with --to {}",
             plan.at.revision

@@ -29,7 +29,10 @@ pub struct Proposal {
 }
 
 /// A plan that may still be refused, with its notes.
-type Draft = (Planned, Vec<String>);
+struct Draft {
+    planned: Planned,
+    notes: Vec<String>,
+}
 
 pub struct Planning<'a> {
     pub args: &'a UndoArgs,
@@ -48,15 +51,15 @@ impl Planning<'_> {
         loop {
             let is_current = reader.await_upload(&self.args.connect().await?, *target).await?;
 
-            let (drafted, remaining) = match *target {
+            let (draft, wait) = match *target {
                 UndeleteTarget::Point(point) => {
                     // A wrong point must be refused before the history is read from there.
                     let earlier = self.state_at(point).await?;
 
                     // Damage after the point need not keep the keys from coming back.
                     let history = optional(reader.read(*target, is_current).await, "the changes after the point");
-                    let remaining = history.as_ref().map_or(Ok(None), |history| self.remaining(&mut calm, history))?;
-                    (self.draft_point(point, earlier, history.as_ref()).await?, remaining)
+                    let wait = history.as_ref().map_or(Ok(None), |history| self.time_to_wait(&mut calm, history))?;
+                    (self.draft_point(point, earlier, history.as_ref()).await?, wait)
                 }
                 UndeleteTarget::Latest { .. } | UndeleteTarget::Range(_) => {
                     let history = reader.read(*target, is_current).await?;
@@ -64,24 +67,22 @@ impl Planning<'_> {
                         *until = history.losses.range.last.revision.min(*until);
                     }
 
-                    let remaining = self.remaining(&mut calm, &history)?;
-                    let Some(drafted) = self.draft_deletions(*target, &history).await? else {
+                    let wait = self.time_to_wait(&mut calm, &history)?;
+                    let Some(draft) = self.draft_deletions(*target, &history).await? else {
                         // While Kubernetes deletes, a deletion may yet appear.
-                        let Some(remaining) = remaining else { return Err(self.no_deletion(*target, &history).await?) };
-                        self.wait(&mut calm, remaining).await;
+                        let Some(wait) = wait else { return Err(self.no_deletion(*target, &history).await?) };
+                        self.wait(&mut calm, wait).await;
                         continue;
                     };
-                    (drafted, remaining)
+                    (draft, wait)
                 }
             };
 
             // While Kubernetes deletes, a refusal may lapse. But no disk can wait for that.
-            let (planned, notes) = drafted;
-            match remaining {
-                Some(remaining) if !planned.review.rescue.is_needed(self.protection) => {
-                    self.wait(&mut calm, remaining).await
-                }
-                _ => return self.proposal(planned, notes).await,
+            let is_disk_in_danger = draft.planned.review.rescue.is_needed(self.protection);
+            match wait {
+                Some(wait) if !is_disk_in_danger => self.wait(&mut calm, wait).await,
+                _ => return self.proposal(draft).await,
             }
         }
     }
@@ -92,7 +93,7 @@ impl Planning<'_> {
     }
 
     /// How much longer nothing must happen. `None` if the command can go on.
-    fn remaining(&self, calm: &mut Calm<'_>, history: &DeletionHistory) -> anyhow::Result<Option<Duration>> {
+    fn time_to_wait(&self, calm: &mut Calm<'_>, history: &DeletionHistory) -> anyhow::Result<Option<Duration>> {
         let waits = !self.args.dry_run;
         match calm.judge(history) {
             Patience::Proceed => {}
@@ -139,7 +140,7 @@ impl Planning<'_> {
                 planned.review.before_deletion = Some(deletion.before.revision);
             }
         }
-        Ok((planned, vec![]))
+        Ok(Draft { planned, notes: vec![] })
     }
 
     /// `None` if a part of the subject has no deletion.
@@ -171,7 +172,7 @@ impl Planning<'_> {
         self.check_scopes(&earlier, vec![]).await?;
         let planned = self.plan(Some((&found.deletions, &lost)), Some(history), earlier, &past).await?;
         self.args.check_source(self.timeline, &planned.plan, None).await?;
-        Ok(Some((planned, notes)))
+        Ok(Some(Draft { planned, notes }))
     }
 
     async fn no_deletion(&self, target: UndeleteTarget, history: &DeletionHistory) -> anyhow::Result<anyhow::Error> {
@@ -223,7 +224,7 @@ impl Planning<'_> {
         plan_undelete(&request, earlier, past, &LiveCluster { args: self.args, progress: self.progress }).await
     }
 
-    async fn proposal(&self, planned: Planned, notes: Vec<String>) -> anyhow::Result<Proposal> {
+    async fn proposal(&self, Draft { planned, notes }: Draft) -> anyhow::Result<Proposal> {
         if let Some(refusal) = report::refusal(&planned.plan, &planned.review) {
             bail!("{refusal}");
         }
@@ -243,10 +244,10 @@ fn interject(line: &str) {
     logs::on_stderr(line);
 }
 
-fn announcement(target: UndeleteTarget, found: &Latest, subject: &Subject) -> Vec<String> {
-    let Some(first) = found.deletions.iter().min_by_key(|deletion| deletion.before.revision) else { return vec![] };
+fn announcement(target: UndeleteTarget, latest: &Latest, subject: &Subject) -> Vec<String> {
+    let Some(first) = latest.deletions.iter().min_by_key(|deletion| deletion.before.revision) else { return vec![] };
     let which = if matches!(target, UndeleteTarget::Range(_)) { "The deletion" } else { "The latest deletion" };
-    let ranges: BTreeSet<String> = found.deletions.iter().map(|deletion| deletion.revisions.to_string()).collect();
+    let ranges: BTreeSet<String> = latest.deletions.iter().map(|deletion| deletion.revisions.to_string()).collect();
     let by = output::cause(&first.writer, None).map(|cause| format!(", {cause}")).unwrap_or_default();
 
     let mut lines = vec![format!(
@@ -255,12 +256,12 @@ fn announcement(target: UndeleteTarget, found: &Latest, subject: &Subject) -> Ve
         Vec::from_iter(ranges).join(", "),
         utc(first.before.time)
     )];
-    if found.deletions.iter().any(|deletion| deletion.is_inferred) {
+    if latest.deletions.iter().any(|deletion| deletion.is_inferred) {
         lines.push("Kubernetes has encrypted the values, so that was inferred from the order of the changes.".into());
     }
 
-    let last = found.deletions.iter().map(|deletion| deletion.revisions.last).fold(first.revisions.last, Ord::max);
-    if let Some(earlier) = &found.earlier
+    let last = latest.deletions.iter().map(|deletion| deletion.revisions.last).fold(first.revisions.last, Ord::max);
+    if let Some(earlier) = &latest.earlier
         && first.before.time.0 - earlier.last.time.0 < RELATED_MS_MAX
     {
         lines.push(format!(
