@@ -3,17 +3,16 @@
 
 use proc_macro2::{Group, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::path::Path;
 
 const LEVELS: [&str; 3] = ["info", "warn", "error"];
 /// Field names that a JSON log line already uses.
-const TAKEN: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
+const RESERVED_FIELDS: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
 
 /// One invocation of a logging macro.
 #[derive(Debug)]
 struct Call {
-    place: String,
+    location: String,
     level: String,
     event: Option<String>,
     fields: BTreeSet<String>,
@@ -21,7 +20,7 @@ struct Call {
 }
 
 /// Finds all logging calls, including those inside other macros. Skips test modules.
-fn find(tokens: TokenStream, file: &str, calls: &mut Vec<Call>) {
+fn collect_calls(tokens: TokenStream, file: &str, calls: &mut Vec<Call>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let mut at = 0;
     while let Some(token) = tokens.get(at) {
@@ -38,16 +37,16 @@ fn find(tokens: TokenStream, file: &str, calls: &mut Vec<Call>) {
             && is(next(1), "!")
             && let Some(TokenTree::Group(args)) = next(2)
         {
-            let place = format!("{file}:{}", name.span().start().line);
+            let location = format!("{file}:{}", name.span().start().line);
             let name = name.to_string();
             // `event!` takes its level as an argument, so it is collected explicitly or it would escape the check.
             if LEVELS.contains(&name.as_str()) || name == "event" {
-                calls.push(call(args, name, place));
+                calls.push(call(args, name, location));
             }
         }
 
         if let TokenTree::Group(group) = token {
-            find(group.stream(), file, calls);
+            collect_calls(group.stream(), file, calls);
         }
         at += 1;
     }
@@ -57,8 +56,8 @@ fn is(token: Option<&TokenTree>, text: &str) -> bool {
     token.is_some_and(|token| !matches!(token, TokenTree::Group(_)) && token.to_string() == text)
 }
 
-fn call(args: &Group, level: String, place: String) -> Call {
-    let mut call = Call { place, level, event: None, fields: BTreeSet::new(), message: String::new() };
+fn call(args: &Group, level: String, location: String) -> Call {
+    let mut call = Call { location, level, event: None, fields: BTreeSet::new(), message: String::new() };
     let args: Vec<TokenTree> = args.stream().into_iter().collect();
     for arg in args.split(|token| is(Some(token), ",")) {
         let arg = if is(arg.first(), "%") || is(arg.first(), "?") { &arg[1..] } else { arg };
@@ -83,22 +82,22 @@ fn call(args: &Group, level: String, place: String) -> Call {
 /// One row of the page: an event's levels and fields.
 type Row = (BTreeSet<String>, BTreeSet<String>);
 
-fn rows(page: &str, conditions: &[&str], wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
+fn rows(page: &str, conditions: &[&str], problems: &mut Vec<String>) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::new();
     for line in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         let [event, levels, condition, fields, meaning, to_do] = cells[..] else {
-            wrong.push(format!("the page has a row of {} cells: {line}", cells.len()));
+            problems.push(format!("the page has a row of {} cells: {line}", cells.len()));
             continue;
         };
         if meaning.is_empty() || to_do.is_empty() {
-            wrong.push(format!("the page does not say what {event} means and what to do"));
+            problems.push(format!("the page does not say what {event} means and what to do"));
         }
         let plain = |text: &str| text.trim().replace('`', "");
         let set = |cell: &str| cell.split(',').map(plain).filter(|one| !one.is_empty()).collect();
-        wrong.extend(condition_fault(&plain(event), levels, condition, conditions));
+        problems.extend(condition_fault(&plain(event), levels, condition, conditions));
         if rows.insert(plain(event), (set(levels), set(fields))).is_some() {
-            wrong.push(format!("the page has {event} twice"));
+            problems.push(format!("the page has {event} twice"));
         }
     }
     rows
@@ -120,57 +119,54 @@ fn condition_fault(event: &str, levels: &str, cell: &str, conditions: &[&str]) -
 
 /// Returns the problems with the events in `sources`, given as (file name, text), and with their documentation.
 fn faults(sources: &[(String, String)], page: &str, conditions: &[&str]) -> Vec<String> {
-    let mut wrong = vec![];
+    let mut problems = vec![];
     let mut calls = vec![];
     for (file, text) in sources {
         match text.parse::<TokenStream>() {
-            Ok(tokens) => find(tokens, file, &mut calls),
-            Err(error) => wrong.push(format!("{file}: {error}")),
+            Ok(tokens) => collect_calls(tokens, file, &mut calls),
+            Err(error) => problems.push(format!("{file}: {error}")),
         }
     }
 
     let mut events: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in &calls {
-        let place = &call.place;
+        let location = &call.location;
         if call.level == "event" {
-            wrong.push(format!("{place}: event! hides its level: write info!, warn! or error!"));
+            problems.push(format!("{location}: event! hides its level: write info!, warn! or error!"));
         }
-        for field in call.fields.iter().filter(|field| TAKEN.contains(&field.as_str())) {
-            wrong.push(format!("{place}: the field {field} has another meaning in JSON"));
+        for field in call.fields.iter().filter(|field| RESERVED_FIELDS.contains(&field.as_str())) {
+            problems.push(format!("{location}: the field {field} has another meaning in JSON"));
         }
         match call.event.as_deref() {
             Some(name) if !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_') => {
                 events.entry(name).or_default().push(call);
             }
-            Some(name) => wrong.push(format!("{place}: {name:?} is not made of small letters and _")),
-            None => {
-                wrong.push(format!("{place}: no name: begin with event = \"…\", and add it to docs/reference/logs.md"))
-            }
+            Some(name) => problems.push(format!("{location}: {name:?} is not made of small letters and _")),
+            None => problems
+                .push(format!("{location}: no name: begin with event = \"…\", and add it to docs/reference/logs.md")),
         }
     }
 
-    let rows = rows(page, conditions, &mut wrong);
+    let rows = rows(page, conditions, &mut problems);
     for (name, calls) in &events {
         let first = calls[0];
         for other in calls.iter().filter(|call| (&call.message, &call.fields) != (&first.message, &first.fields)) {
-            wrong.push(format!("{name} has two texts, or other fields: {} and {}", first.place, other.place));
+            problems.push(format!("{name} has two texts, or other fields: {} and {}", first.location, other.location));
         }
         let levels: BTreeSet<String> = calls.iter().map(|call| call.level.clone()).collect();
         if rows.get(*name) != Some(&(levels.clone(), first.fields.clone())) {
-            let mut row = format!("{}: the page should say: | `{name}` | ", first.place);
-            let fields: Vec<String> = first.fields.iter().map(|field| format!("`{field}`")).collect();
-            let levels: Vec<String> = levels.into_iter().collect();
-            // Writing into a String cannot fail.
-            let _ = write!(row, "{} | … | {} | … | … |", levels.join(", "), fields.join(", "));
-            wrong.push(row);
+            let fields = first.fields.iter().map(|field| format!("`{field}`")).collect::<Vec<_>>().join(", ");
+            let levels = levels.into_iter().collect::<Vec<_>>().join(", ");
+            let row = format!("| `{name}` | {levels} | … | {fields} | … | … |");
+            problems.push(format!("{}: the page should say: {row}", first.location));
         }
     }
 
     for name in rows.keys().filter(|name| !events.contains_key(name.as_str())) {
-        wrong.push(format!("{name} is on the page, and nothing logs it"));
+        problems.push(format!("{name} is on the page, and nothing logs it"));
     }
 
-    wrong
+    problems
 }
 
 fn read(directory: &Path, sources: &mut Vec<(String, String)>) {
@@ -197,8 +193,8 @@ fn every_event_is_named_and_documented() {
     let runbooks = std::fs::read_to_string(crates.join("../docs/reference/conditions.md")).expect("the page");
     let conditions: Vec<&str> = runbooks.lines().filter_map(|line| line.strip_prefix("#### ")).collect();
 
-    let wrong = faults(&sources, &page, &conditions);
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let problems = faults(&sources, &page, &conditions);
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 #[test]

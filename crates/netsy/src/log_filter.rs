@@ -38,19 +38,20 @@ pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
         } else if part.contains(['[', ']']) {
             directives.push(part.to_owned()); // A span filter.
         } else {
-            let (target, given) = part.split_once('=').unwrap_or((part, "trace"));
+            let (target, level_name) = part.split_once('=').unwrap_or((part, "trace"));
             let target = trim(target).replace('-', "_");
             if is_netsy_module(&target) {
                 names_netsy = true;
             } else if !part.contains('=') || target.starts_with("netsy") {
                 unknown.push(part);
             }
-            directives.push(format!("{target}={}", level(trim(given)).as_deref().unwrap_or(given)));
+            directives.push(format!("{target}={}", level(trim(level_name)).as_deref().unwrap_or(level_name)));
         }
     }
 
     if !has_default {
-        if !names_netsy && unknown.is_empty() && !directives.is_empty() {
+        let names_only_other_crates = !names_netsy && unknown.is_empty() && !directives.is_empty();
+        if names_only_other_crates {
             unknown.push(filter);
         }
         directives.insert(0, if names_netsy && unknown.is_empty() { "error" } else { "info" }.to_owned());

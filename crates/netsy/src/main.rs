@@ -144,23 +144,23 @@ fn main() -> ExitCode {
 #[allow(unsafe_code, reason = "modifies the environment")]
 unsafe fn parse_command() -> anyhow::Result<Command> {
     let mut warnings = vec![];
-    let mut line: Vec<_> = std::env::args_os().collect();
+    let mut command_line: Vec<_> = std::env::args_os().collect();
 
     // etcd's flags follow Go's syntax, which neither clap nor the normalization of arguments knows.
-    if let Some(flags) = command::etcd::arguments(&line) {
+    if let Some(flags) = command::etcd::arguments(&command_line) {
         // SAFETY: guaranteed by the caller.
         unsafe { input::normalize_environment(&Cli::command(), &["etcd".into()], &mut warnings)? };
         return Ok(Command::Etcd { flags: flags.to_vec() });
     }
 
-    let arguments = line.get_mut(1..).unwrap_or_default();
+    let arguments = command_line.get_mut(1..).unwrap_or_default();
     // These take keys, in which every byte counts.
-    let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
-    let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert", "usage"]);
+    let is_command = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
+    let takes_keys = is_command(&["history", "diff", "get", "undelete", "revert", "usage"]);
     // These decide where a cluster's data goes, and whether it is encrypted.
-    let configures_cluster = is_one_of(&["server", "dev", "config", "restore", "backup", "cluster"]);
+    let configures_cluster = is_command(&["server", "dev", "config", "restore", "backup", "cluster"]);
     let has_flag = |flag: &str| arguments.iter().any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
-    let is_for_etcdctl = is_one_of(&["get"]) && !["--at", "--output", "-o"].into_iter().any(has_flag);
+    let is_for_etcdctl = is_command(&["get"]) && !["--at", "--output", "-o"].into_iter().any(has_flag);
 
     if !takes_keys {
         input::normalize_arguments(arguments, &mut warnings)?;
@@ -168,7 +168,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     // SAFETY: guaranteed by the caller.
     unsafe { input::normalize_environment(&Cli::command(), arguments, &mut warnings)? };
 
-    let matches = help::grouped(Cli::command()).try_get_matches_from(line);
+    let matches = help::grouped(Cli::command()).try_get_matches_from(command_line);
     let parsed = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)).map(|cli| cli.command);
     match &parsed {
         Ok(Command::Dev(args)) => command::dev::start_log(args)?,

@@ -222,15 +222,15 @@ impl SpanProcessor for Queue {
 async fn send(mut spans: mpsc::Receiver<SpanData>, exporter: impl SpanExporter) {
     let mut batch = Vec::new();
     while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
-        let full = async {
-            while let room @ 1.. = BATCH_SPANS_MAX - batch.len() {
-                if spans.recv_many(&mut batch, room).await == 0 {
+        let fill_batch = async {
+            while let free_space @ 1.. = BATCH_SPANS_MAX - batch.len() {
+                if spans.recv_many(&mut batch, free_space).await == 0 {
                     return;
                 }
             }
         };
         // After the timeout, send the partial batch.
-        let _ = timeout(BATCH_AGE_MAX, full).await;
+        let _ = timeout(BATCH_AGE_MAX, fill_batch).await;
         let count = batch.len() as u64;
         let sent = exporter.export(std::mem::take(&mut batch)).await;
         let counter: &AtomicU64 = if sent.is_ok() { &SPANS.sent } else { &SPANS.failed };

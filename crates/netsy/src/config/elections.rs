@@ -17,7 +17,7 @@ pub(super) fn read(r: &mut Reader<'_>) -> Option<Elections> {
 pub(super) fn read_keep_vote(r: &mut Reader<'_>) -> Option<bool> {
     let keeps_vote = r.optional_bool(KEEP_VOTE_KEY);
     if keeps_vote.is_none() {
-        r.note(KEEP_VOTE_KEY, "false".to_owned(), SettingSource::Default);
+        r.record_effective(KEEP_VOTE_KEY, "false".to_owned(), SettingSource::Default);
     }
     keeps_vote
 }

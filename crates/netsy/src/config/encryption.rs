@@ -31,16 +31,16 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
     });
     let is_in_file = r.has(KEYS);
     if is_in_file {
-        r.note(KEYS, names(&settings), SettingSource::File);
+        r.record_effective(KEYS, names(&settings), SettingSource::File);
     }
 
     let mut is_required_by_variable = false;
     match from_environment() {
         Ok(added) => {
             if !added.is_empty() {
-                r.note(KEYS, names(&added), SettingSource::Variable(VARIABLES[0]));
+                r.record_effective(KEYS, names(&added), SettingSource::Variable(VARIABLES[0]));
             } else if !is_in_file {
-                r.note(KEYS, "[]".to_owned(), SettingSource::Default);
+                r.record_effective(KEYS, "[]".to_owned(), SettingSource::Default);
             }
             settings.add(&added);
             is_required_by_variable = added.required;
@@ -50,9 +50,9 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
 
     let required_in_file = r.optional_bool(REQUIRED);
     if is_required_by_variable {
-        r.note(REQUIRED, "true".to_owned(), SettingSource::Variable(REQUIRED_VARIABLES[0]));
+        r.record_effective(REQUIRED, "true".to_owned(), SettingSource::Variable(REQUIRED_VARIABLES[0]));
     } else if required_in_file.is_none() {
-        r.note(REQUIRED, "false".to_owned(), SettingSource::Default);
+        r.record_effective(REQUIRED, "false".to_owned(), SettingSource::Default);
     }
     settings.required = is_required_by_variable || required_in_file == Some(true);
 

@@ -17,7 +17,7 @@ impl HistoryLimit {
         if !r.has(KEY) {
             let default =
                 if provider == Provider::File { "limits.db_bytes_max on the node's disk, else 0" } else { "\"0\"" };
-            r.note(KEY, default.to_owned(), SettingSource::Default);
+            r.record_effective(KEY, default.to_owned(), SettingSource::Default);
             return Self(None);
         }
         let bytes = r.bytes(KEY, 0);

@@ -175,8 +175,8 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
 
     let storage = storage::read(r);
     let majority = -1;
-    let quorum = r.number("replication.quorum", majority, majority, 100) as i32;
-    let copies_min = r.number("replication.copies_min", 2, 1, 100) as usize;
+    let quorum = r.number("replication.quorum", majority, majority..=100) as i32;
+    let copies_min = r.number("replication.copies_min", 2, 1..=100) as usize;
     let config = ClusterConfig {
         cluster_id,
         quorum,
@@ -185,13 +185,13 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
             quorum: r.has("replication.quorum").then_some(quorum),
             copies_min: r.has("replication.copies_min").then_some(copies_min),
         },
-        chunk_bytes: (r.number("replication.chunk_buffer.threshold_size_mb", 4, 1, 64) as usize) << 20,
+        chunk_bytes: (r.number("replication.chunk_buffer.threshold_size_mb", 4, 1..=64) as usize) << 20,
         chunk_age: read_chunk_age(r),
         // A lease serves stale reads after a hypervisor has frozen the Primary together with its clock.
         read_lease: r.duration("replication.read_lease", Duration::ZERO),
-        snapshot_records: r.number("snapshot.threshold_records", 10_000, 1, i64::MAX) as u64,
-        snapshot_bytes: (r.number("snapshot.threshold_size_mb", 256, 1, 1 << 20) as u64) << 20,
-        snapshot_age: match r.number("snapshot.threshold_age_minutes", 60, 0, 525_600) {
+        snapshot_records: r.number("snapshot.threshold_records", 10_000, 1..=i64::MAX) as u64,
+        snapshot_bytes: (r.number("snapshot.threshold_size_mb", 256, 1..=1 << 20) as u64) << 20,
+        snapshot_age: match r.number("snapshot.threshold_age_minutes", 60, 0..=525_600) {
             0 => values::DURATION_MAX,
             minutes => Duration::from_secs(60 * minutes as u64),
         },
@@ -202,7 +202,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         drain_timeout: r.duration("drain_timeout", Duration::from_secs(30)),
         slow_request_threshold: r.duration("slow_request_threshold", NodeSettings::SLOW_REQUEST_THRESHOLD),
         request_bytes_max: r.bytes("limits.request_bytes_max", 1_572_864) as usize,
-        txn_ops_max: r.number("limits.txn_ops_max", 128, 1, 1_000_000) as usize,
+        txn_ops_max: r.number("limits.txn_ops_max", 128, 1..=1_000_000) as usize,
         db_bytes_max: r.bytes("limits.db_bytes_max", 8 << 30),
         cache_bytes_max: read_cache_bytes_max(r),
         keys: read_cluster_keys(r, quorum),
@@ -263,11 +263,11 @@ fn read_cluster_keys(r: &mut Reader<'_>, quorum: i32) -> ClusterKeys {
     }
     let keys = ClusterKeys {
         heartbeat_interval,
-        degradation_count: r.number("elector.degradation_count", 2, 1, 1000) as u32,
+        degradation_count: r.number("elector.degradation_count", 2, 1..=1000) as u32,
         deregistration_timeout: r.duration("elector.deregistration_timeout", Duration::from_secs(180)),
         leader_timeout,
         quorum_timeout: r.duration("replication.quorum_timeout", Duration::from_millis(500)),
-        voters_max: r.number("replication.voters_max", 5, 1, 101) as usize,
+        voters_max: r.number("replication.voters_max", 5, 1..=101) as usize,
     };
     if quorum > 0 && quorum as usize >= keys.voters_max {
         let voters_max = keys.voters_max;
@@ -284,7 +284,7 @@ fn read_chunk_age(r: &mut Reader<'_>) -> Duration {
     if r.has("replication.chunk_buffer.threshold_age") {
         r.refuse(minutes_key, "conflicts with threshold_age: keep one of them");
     }
-    Duration::from_secs(60 * r.number(minutes_key, 1, 1, 1440) as u64)
+    Duration::from_secs(60 * r.number(minutes_key, 1, 1..=1440) as u64)
 }
 
 #[cfg(test)]

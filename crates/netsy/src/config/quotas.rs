@@ -55,7 +55,7 @@ impl PrefixLimits {
                 Err(problem) => r.refuse(PREFIXES_KEY, format!("{pattern:?}: {problem}")),
             }
         }
-        r.note(PREFIXES_KEY, found.to_string(), SettingSource::File);
+        r.record_effective(PREFIXES_KEY, found.to_string(), SettingSource::File);
         // The last of two equally specific patterns applies, whatever their order in the file.
         limits.sort_by(|a, b| a.0.cmp(&b.0));
         Self(limits)
@@ -105,7 +105,7 @@ fn limit(value: &Value) -> Result<Limit, QuotaError> {
 pub(super) fn read_clear_nospace(r: &mut Reader<'_>) -> Option<bool> {
     let chosen = r.optional_bool(CLEAR_KEY);
     if chosen.is_none() {
-        r.note(CLEAR_KEY, "true".to_owned(), SettingSource::Default);
+        r.record_effective(CLEAR_KEY, "true".to_owned(), SettingSource::Default);
     }
     chosen
 }

@@ -6,6 +6,7 @@ use super::values::{self, ValueError};
 use crate::input::{boolean, trim};
 use serde_json::Value;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Where an effective value came from.
@@ -48,7 +49,7 @@ impl<'a> Reader<'a> {
         key.split('.').try_fold(self.root, |at, part| at.get(part)).filter(|v| !v.is_null())
     }
 
-    pub fn note(&mut self, key: &str, value: String, source: SettingSource) {
+    pub fn record_effective(&mut self, key: &str, value: String, source: SettingSource) {
         self.effective.push(Effective { key: key.to_string(), value, source });
     }
 
@@ -74,7 +75,7 @@ impl<'a> Reader<'a> {
                 }
             },
         };
-        self.note(key, show(&value), source);
+        self.record_effective(key, show(&value), source);
         value
     }
 
@@ -101,7 +102,7 @@ impl<'a> Reader<'a> {
         self.ignore_if_empty(key);
         let text = text_of(self.find(key)?).map_err(|problem| self.problem(key, problem)).ok()?;
         let text = parse(&text).map_err(|problem| self.problem(key, problem)).ok()?;
-        self.note(key, format!("{text:?}"), SettingSource::File);
+        self.record_effective(key, format!("{text:?}"), SettingSource::File);
         Some(text)
     }
 
@@ -135,7 +136,7 @@ impl<'a> Reader<'a> {
         let found = self.find(key)?;
         match found.as_str().map_or_else(|| boolean(&found.to_string()), boolean) {
             Some(b) => {
-                self.note(key, b.to_string(), SettingSource::File);
+                self.record_effective(key, b.to_string(), SettingSource::File);
                 Some(b)
             }
             None => {
@@ -163,11 +164,11 @@ impl<'a> Reader<'a> {
         self.value(key, default, parse, |n| format!("{:?}", values::format_bytes(*n)))
     }
 
-    /// An integer in `min..=max`.
-    pub fn number(&mut self, key: &str, default: i64, min: i64, max: i64) -> i64 {
+    /// An integer in the `allowed` range.
+    pub fn number(&mut self, key: &str, default: i64, allowed: RangeInclusive<i64>) -> i64 {
         let parse = |v: &Value| match values::integer(v) {
-            Some(n) if (min..=max).contains(&n) => Ok(n),
-            _ => Err(ValueError::NotInRange { found: v.clone(), min, max }),
+            Some(n) if allowed.contains(&n) => Ok(n),
+            _ => Err(ValueError::NotInRange { found: v.clone(), min: *allowed.start(), max: *allowed.end() }),
         };
         self.value(key, default, parse, i64::to_string)
     }

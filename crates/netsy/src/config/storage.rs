@@ -55,7 +55,7 @@ pub fn cloud_provider(name: &str) -> Option<Provider> {
 pub fn read(r: &mut Reader<'_>) -> BucketConfig {
     let earlier_problems = r.problems.len();
     let name = r.one_of("storage.provider", "s3", &["s3", "gcs", "azure", "file"]);
-    let (provider, unused): (_, &[&str]) = match name.as_str() {
+    let (provider, inapplicable_keys): (_, &[&str]) = match name.as_str() {
         "gcs" => (Provider::Gcs, &["path", "region", "path_style"]),
         "azure" => (Provider::Azure, &["path", "region", "path_style"]),
         "file" => (
@@ -64,7 +64,7 @@ pub fn read(r: &mut Reader<'_>) -> BucketConfig {
         ),
         _ => (Provider::S3, &["path"]),
     };
-    for key in unused.iter().map(|key| format!("storage.{key}")) {
+    for key in inapplicable_keys.iter().map(|key| format!("storage.{key}")) {
         if r.ignore(&key) {
             r.warnings.push(format!("{key} has no effect with storage.provider {name:?}: remove it"));
         }
@@ -85,7 +85,7 @@ pub fn read(r: &mut Reader<'_>) -> BucketConfig {
     storage.path_style = r.optional_bool("storage.path_style");
     if provider == Provider::S3 && storage.path_style.is_none() && input::is_enabled("AWS_S3_USE_PATH_STYLE") {
         storage.path_style = Some(true);
-        r.note("storage.path_style", true.to_string(), SettingSource::Variable("AWS_S3_USE_PATH_STYLE"));
+        r.record_effective("storage.path_style", true.to_string(), SettingSource::Variable("AWS_S3_USE_PATH_STYLE"));
     }
     storage.allow_http = r.optional_bool("storage.allow_http").unwrap_or(false);
 

@@ -45,9 +45,9 @@ impl Host for Program {
 
 pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Error> {
     let (stop, stopped) = oneshot::channel::<()>();
-    let (end, ended) = watch::channel(None);
+    let (report_end, ended) = watch::channel(None);
     let tls = listen.tls.clone();
-    let (started, mut has_started) = mpsc::channel(1);
+    let (started, mut first_start) = mpsc::channel(1);
     let mut running = Box::pin(async move {
         let program = Program { client: OnceLock::new(), started };
         result_of(launch::run(&launch, &listen, &program, stopped.map(drop).boxed()).await)
@@ -56,8 +56,8 @@ pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Er
     // Not in a task yet, so that dropping this future frees the ports at once.
     let client = tokio::select! {
         biased; // The poll that starts the server must also spawn the task that stops it.
-        ended = &mut running => return Err(ended.err().unwrap_or_else(Error::stopped)),
-        Some(client) = has_started.recv() => client,
+        result = &mut running => return Err(result.err().unwrap_or_else(Error::stopped)),
+        Some(client) = first_start.recv() => client,
     };
 
     tokio::spawn(async move {
@@ -65,11 +65,11 @@ pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Er
         if let Some(tls) = tls {
             reloading.spawn(tls.watch(RELOAD_INTERVAL));
         }
-        end.send_replace(Some(running.await));
+        report_end.send_replace(Some(running.await));
     });
     let embedded = Embedded { client, ended, stop };
 
-    let serving = async {
+    let until_ready = async {
         // A failed wait means that the node is being rebuilt, or has ended.
         while embedded.client().ready().await.is_err() {
             tokio::time::sleep(READY_RETRY_PAUSE).await;
@@ -78,7 +78,7 @@ pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Er
     tokio::select! {
         biased;
         error = embedded.failed() => return Err(error),
-        () = serving => {}
+        () = until_ready => {}
     }
     Ok(embedded)
 }

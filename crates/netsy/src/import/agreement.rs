@@ -101,13 +101,15 @@ impl Reports {
         self.own.seen = others.iter().map(|report| report.nonce).collect();
         self.hash_shared(&others).await?;
         self.publish().await?;
+        // A report without this member's nonce may be left from an earlier attempt.
         let current: Vec<_> = others.into_iter().filter(|report| report.seen.contains(&self.own.nonce)).collect();
-        let mut voting: Vec<_> = current.iter().chain([&self.own]).collect();
-        voting.retain(|report| voters.iter().any(|voter| voter.id == report.directory.member_id));
-        let compared = if voting.len() < voters.len() {
+        let mut voter_reports: Vec<_> = current.iter().chain([&self.own]).collect();
+        voter_reports.retain(|report| voters.iter().any(|voter| voter.id == report.directory.member_id));
+        let is_voter_missing = voter_reports.len() < voters.len();
+        let compared = if is_voter_missing {
             Some(Comparison::default())
         } else {
-            comparison::compare(self.own.directory.member_id, &voting, voters)?
+            comparison::compare(self.own.directory.member_id, &voter_reports, voters)?
         };
         let Some(compared) = compared else {
             return Ok(Choice::Waiting("waiting for the other members to hash their data".to_owned()));

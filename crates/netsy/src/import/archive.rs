@@ -39,21 +39,21 @@ pub async fn begin(
 pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> Result<()> {
     let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
 
-    let mut objects = vec![];
+    let mut keys = vec![];
     for name in layout::OF_CLUSTER {
         if name.ends_with('/') {
-            objects.extend(list_all(&**bucket, name, None).await?.into_iter().map(|object| object.key))
+            keys.extend(list_all(&**bucket, name, None).await?.into_iter().map(|object| object.key))
         } else {
-            objects.push(name.to_owned())
+            keys.push(name.to_owned())
         }
     }
 
     if !is_complete {
         hold::point("import.claimed").await;
         progress.begin("copying the earlier cluster");
-        let mut copies =
-            stream::iter(&objects).map(|key| copy(&**bucket, &prefix, key)).buffer_unordered(objects_parallel());
-        while let Some(bytes) = copies.try_next().await? {
+        let mut copying =
+            stream::iter(&keys).map(|key| copy(&**bucket, &prefix, key)).buffer_unordered(objects_parallel());
+        while let Some(bytes) = copying.try_next().await? {
             progress.add(bytes);
         }
         lock.set_archive(Some(Archive { prefix: prefix.clone(), is_complete: true })).await?;
@@ -62,7 +62,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
 
     progress.begin("deleting the earlier cluster");
     // While a registration remains, `netsy restore` refuses the prefix.
-    let (registrations, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|key| key.starts_with(layout::NODES));
+    let (registrations, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| key.starts_with(layout::NODES));
     delete_all(&**bucket, &others).await?;
     delete_all(&**bucket, &registrations).await?;
 

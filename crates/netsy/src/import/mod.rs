@@ -158,13 +158,13 @@ impl Import<'_> {
         has_data: bool,
         progress: &Progress,
     ) -> Result<Founders> {
-        let own = &directory.summary;
+        let summary = &directory.summary;
         let data_dir = self.data_dir;
-        if own.last_pending != 0 && directory.voters.iter().all(|voter| voter.id != own.member_id) {
+        if summary.last_pending != 0 && directory.voters.iter().all(|voter| voter.id != summary.member_id) {
             return Err(ImportError::OwnMemberUnlisted { data_dir: data_dir.into() });
         }
 
-        let founders = Founders { members: directory.voters.clone(), own: own.member_id };
+        let founders = Founders { members: directory.voters.clone(), own: summary.member_id };
         let peer_urls = self.host.peer_urls(&founders).map_err(ImportError::Host)?;
         if !self.is_bucket_shared && founders.members.len() != 1 {
             return Err(ImportError::BucketNotShared { data_dir: data_dir.into(), members: founders.members.len() });
@@ -172,14 +172,15 @@ impl Import<'_> {
         self.host.check_etcd_stopped(&founders).await.map_err(ImportError::Host)?;
         probe::probe_conditions(&*self.buckets.data).await.map_err(StartError::from)?;
 
-        let mut reports = Reports::open(self.buckets.data.clone(), ImportReport::new(own.clone(), nonce()?)).await?;
+        let mut reports =
+            Reports::open(self.buckets.data.clone(), ImportReport::new(summary.clone(), nonce()?)).await?;
         // Restored directories are compared by their contents.
-        if !own.restored && directory.voters.len() > 1 {
+        if !summary.restored && directory.voters.len() > 1 {
             reports.compare_with(directory.hasher.clone());
         }
 
         // With a database of its own, a member can only confirm that etcd's directory was imported.
-        let may_import = !is_imported && (own.restored || !has_data);
+        let may_import = !is_imported && (summary.restored || !has_data);
         let record = self.find_or_import(directory, &founders, &peer_urls, &mut reports, may_import, progress).await?;
 
         // The imported directory may list other members than this one's. A member that it lacks must not join.
@@ -204,15 +205,15 @@ impl Import<'_> {
         may_import: bool,
         progress: &Progress,
     ) -> Result<ImportRecord> {
-        let own = &directory.summary;
-        let mut contender = Contender::new(self.buckets.data.clone(), lock::holder_id(self.name, own));
+        let mut contender = Contender::new(self.buckets.data.clone(), lock::holder_id(self.name, &directory.summary));
         loop {
-            if let Verdict::Join(record) = self.judge(reports, may_import).await? {
+            if let Verdict::Join(record) = self.read_verdict(reports, may_import).await? {
                 return Ok(record);
             }
 
             let choice = reports.choose(&directory.voters).await?;
-            match (contender.poll(matches!(choice, Choice::Own(_))).await?, choice) {
+            let wants_lock = matches!(choice, Choice::Own(_));
+            match (contender.poll(wants_lock).await?, choice) {
                 (Turn::Mine(lock), Choice::Own(sources)) => {
                     self.host.working();
                     let record = ImportRecord { id: nonce()?, sources, members: directory.voters.clone() };
@@ -255,12 +256,12 @@ impl Import<'_> {
     }
 
     /// Reads the prefix. Fails unless this member may join its cluster, or there may be an import.
-    async fn judge(&self, reports: &Reports, may_import: bool) -> Result<Verdict> {
-        let own = reports.directory();
+    async fn read_verdict(&self, reports: &Reports, may_import: bool) -> Result<Verdict> {
+        let is_restored = reports.directory().restored;
         let store = self.buckets.data.describe();
 
         // Before the prefix is read, because a member that responds may have just replaced the cluster.
-        let running = if own.restored {
+        let running_cluster_refusal = if is_restored {
             netsy_node::refusal_if_running(self.buckets, Some(self.dialing_tls)).await?
         } else {
             None
@@ -268,10 +269,11 @@ impl Import<'_> {
 
         let prefix = self.read_prefix().await?;
         if let Prefix::Cluster { record: Some(record), has_run, .. } = &prefix {
+            let has_run_and_stopped = *has_run && running_cluster_refusal.is_none();
             match reports.relation(record) {
                 Relation::Part => return Ok(Verdict::Join(record.clone())),
                 // If the cluster has run and is stopped, the next members to start show whether this is a new restore.
-                Relation::SameSnapshot if !has_run || running.is_some() => return Ok(Verdict::Join(record.clone())),
+                Relation::SameSnapshot if !has_run_and_stopped => return Ok(Verdict::Join(record.clone())),
                 Relation::SameSnapshot | Relation::Unrelated => {}
             }
         }
@@ -282,10 +284,10 @@ impl Import<'_> {
         if !may_import {
             return Err(ImportError::ImportMissing { data_dir: self.data_dir.into(), store });
         }
-        if !own.restored && matches!(prefix, Prefix::Cluster { .. }) {
+        if !is_restored && matches!(prefix, Prefix::Cluster { .. }) {
             return Err(ImportError::OtherCluster { data_dir: self.data_dir.into(), store });
         }
-        running.map_or(Ok(Verdict::Import(prefix)), |refusal| Err(refusal.into()))
+        running_cluster_refusal.map_or(Ok(Verdict::Import(prefix)), |refusal| Err(refusal.into()))
     }
 
     /// Runs under the lock.
@@ -300,7 +302,8 @@ impl Import<'_> {
     ) -> Result<()> {
         let bucket = &self.buckets.data;
         // The lock's previous holder may have finished since the prefix was read.
-        let Verdict::Import(prefix) = self.judge(reports, true).await? else { return Ok(()) };
+        let may_import = true;
+        let Verdict::Import(prefix) = self.read_verdict(reports, may_import).await? else { return Ok(()) };
         let earlier = if directory.summary.restored {
             self.earlier_cluster(prefix, peer_urls, lock, progress).await?
         } else {
@@ -355,6 +358,7 @@ impl Import<'_> {
     ) -> Result<Option<Earlier>> {
         let bucket = &self.buckets.data;
         let version = match prefix {
+            // An interrupted import left its placeholder, and may have begun to move the cluster.
             Prefix::Unfilled { version: Some(_) } => {
                 archive::finish(bucket, lock, progress).await?;
                 return Ok(archive::newest(&**bucket).await?.map(|prefix| Earlier::Moved { prefix }));

@@ -25,13 +25,13 @@ pub unsafe fn normalize_environment(
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     let command = arguments.iter().take(2).fold(cli, |parent, word| parent.find_subcommand(word).unwrap_or(parent));
-    let used = variables_of(command);
+    let read_by_command = variables_of(command);
 
     for (name, value) in variables().filter(|(name, _)| PREFIXES.iter().any(|prefix| name.starts_with(prefix))) {
-        let is_used = used.contains(name.as_str());
-        let normalized = if is_used { normalize(&name, &value, warnings)? } else { trim(&value) };
+        let is_read = read_by_command.contains(name.as_str());
+        let normalized = if is_read { normalize(&name, &value, warnings)? } else { trim(&value) };
         if normalized.is_empty() {
-            if is_used && name == "NETSY_DATA_DIR" {
+            if is_read && name == "NETSY_DATA_DIR" {
                 warnings.push(format!("{name} is empty and is treated as unset"));
             }
             // SAFETY: the caller guarantees that this is the only thread.
@@ -56,53 +56,50 @@ pub fn variables() -> impl Iterator<Item = (String, String)> {
 
 /// Why a variable will not do what its name suggests. Values that may be secrets are not echoed.
 fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -> Option<String> {
-    let configures_node = matches!(command.get_name(), "server" | "dev" | "check");
     if MIGRATION_VARIABLES.contains(&name) {
         return (command.get_name() == "follow").then(|| "has no effect on this command: the nodes read it".to_owned());
     }
 
     if known.contains(name) {
-        let unused = command.get_name() == "dev"
+        let is_ignored_by_dev = command.get_name() == "dev"
             && name.starts_with("NETSY_")
             && name != "NETSY_ENDPOINTS"
             && !variables_of(command).contains(name);
-        return unused.then(|| "has no effect on `netsy dev`: use its flags, or `netsy server`".to_owned());
+        return is_ignored_by_dev.then(|| "has no effect on `netsy dev`: use its flags, or `netsy server`".to_owned());
     }
 
-    if name.starts_with(netsy_objects::TARGET_PREFIX) || is_service_link(name, value) {
+    let configures_node = matches!(command.get_name(), "server" | "dev" | "check");
+    if !configures_node || name.starts_with(netsy_objects::TARGET_PREFIX) || is_service_link(name, value) {
         return None;
     }
 
-    let problem = match name {
+    match name {
         _ if GO_BOOLEANS.contains(&name) => {
-            boolean(value).is_none().then(|| format!("{value:?} is ignored: set it to true or false"))?
+            boolean(value).is_none().then(|| format!("{value:?} is ignored: set it to true or false"))
         }
         _ if GO_ELECTION_VARIABLES.contains(&name) => {
-            "is a Go Netsy variable and has no effect: elections use the peer port".to_owned()
+            Some("is a Go Netsy variable and has no effect: elections use the peer port".to_owned())
         }
         "NETSY_STORAGE_URL" => (command.get_name() == "dev")
-            .then(|| "has no effect on `netsy dev`, which stores its objects in its data directory".to_owned())?,
-        "AWS_ROLE_ARN" if env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").is_none() => {
+            .then(|| "has no effect on `netsy dev`, which stores its objects in its data directory".to_owned()),
+        "AWS_ROLE_ARN" if env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").is_none() => Some(
             "has no effect without AWS_WEB_IDENTITY_TOKEN_FILE: to assume a role, set role_arn in an AWS profile"
-                .to_owned()
-        }
-        // `config check` reads them, unless the environment is that of `netsy server`.
-        _ if name.starts_with("ETCD_") && command.get_name() == "check" && env::var_os("NETSY_NODE_ID").is_none() => {
-            return None;
-        }
-        "ETCD_NETSY_STORAGE_URL" | "ETCD_NETSY_CONFIG"
-            if command.get_arguments().any(|argument| argument.get_id() == "bucket") =>
-        {
-            return None;
-        }
-        _ if name.starts_with("ETCD_") => "has no effect: netsy does not read etcd's server variables".to_owned(),
+                .to_owned(),
+        ),
+        _ if name.starts_with("ETCD_") => (!reads_etcd_variable(command, name))
+            .then(|| "has no effect: netsy does not read etcd's server variables".to_owned()),
         _ if PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
             // Inline JSON credentials span lines.
             let malformed = value.contains(char::is_control) && !value.starts_with('{');
-            malformed.then(|| "contains a control character: remove it".to_owned())?
+            malformed.then(|| "contains a control character: remove it".to_owned())
         }
-        _ => return None,
-    };
+        _ => None,
+    }
+}
 
-    configures_node.then_some(problem)
+fn reads_etcd_variable(command: &Command, name: &str) -> bool {
+    // `config check` reads them all, unless the environment is that of `netsy server`.
+    let checks_etcd_member = command.get_name() == "check" && env::var_os("NETSY_NODE_ID").is_none();
+    let locates_bucket = matches!(name, "ETCD_NETSY_STORAGE_URL" | "ETCD_NETSY_CONFIG");
+    checks_etcd_member || (locates_bucket && command.get_arguments().any(|argument| argument.get_id() == "bucket"))
 }

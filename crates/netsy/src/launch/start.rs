@@ -45,7 +45,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
     let sockets = Sockets::listen(&launch.endpoints)?;
     let (buckets, sqlite_vfs) = host.open_bucket(launch).await?;
 
-    let (probes, probed) = watch::channel(OPENING.to_owned());
+    let (probes, probe_status) = watch::channel(OPENING.to_owned());
     let status = StartStatus { probes, obstacle: watch::Sender::new(None) };
     let opening = async {
         let Identified { mut settings, peers } =
@@ -68,8 +68,8 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
         // A program can abandon the start at any time, and no task may hold its ports then.
         Err(_) if launch.is_embedded => (opening.await?, sockets),
         Err(_) => {
-            let starting = sockets.serve_probes(probed)?;
-            (opening.await?, starting.resume().await?)
+            let serving_probes = sockets.serve_probes(probe_status)?;
+            (opening.await?, serving_probes.resume().await?)
         }
     };
 

@@ -71,7 +71,7 @@ async fn run_once(
         is_announced = true;
         std::future::pending::<()>().await;
     };
-    let requested = tokio::select! {
+    let is_stop_requested = tokio::select! {
         biased; // Check whether the node has served before handling a stop.
         () = announce => unreachable!("it never returns"),
         () = stop => true,
@@ -80,11 +80,11 @@ async fn run_once(
     };
     // No client got a response and no other node can take over, so it is as if the node had not started. A Primary may have
     // served a client just before the announcement, so it drains.
-    if requested && !is_announced && !node.has_connected_peers() && !node.is_primary() {
+    if is_stop_requested && !is_announced && !node.has_connected_peers() && !node.is_primary() {
         node.finish_in_time().await;
         return Ok(Some(Outcome::StoppedUnannounced));
     }
-    if requested {
+    if is_stop_requested {
         host.stopping();
     }
 
@@ -99,7 +99,10 @@ async fn run_once(
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, release).await;
     }
     Ok(match exit {
-        Ok(Exit::Restart) => requested.then(|| Outcome::StoppedUnusable { is_damaged: node.damage().is_some() }),
+        // A requested stop leaves the rebuild to the next start.
+        Ok(Exit::Restart) => {
+            is_stop_requested.then(|| Outcome::StoppedUnusable { is_damaged: node.damage().is_some() })
+        }
         Ok(Exit::Stopped) => Some(Outcome::Stopped),
         Ok(Exit::Incomplete(undone)) => Some(Outcome::Incomplete(undone)),
         Ok(Exit::Failed(why)) => Some(Outcome::Failed(why)),
