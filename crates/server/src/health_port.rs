@@ -24,20 +24,14 @@ const HEALTH_RESETS_MAX: usize = 200;
 /// The flow-control window for request bodies, which are never read.
 const HEALTH_WINDOW_BYTES: u32 = 64 << 10;
 
-/// `closes`: see [`Listening::closes`].
-pub(crate) fn listening<R>(
-    routes: R,
-    acceptor: PerListener,
-    metrics: &Metrics,
-    closes: bool,
-) -> Listening<R, PerListener> {
+pub(crate) fn listening<R>(routes: R, acceptor: PerListener, metrics: &Metrics) -> Listening<R, PerListener> {
     Listening {
         routes: Arc::new(routes),
         acceptor,
         limits: health_limits(),
         connections_max: HEALTH_CONNECTIONS_MAX.min(ConnectionCaps::current().probes),
         always_evictable: true,
-        closes,
+        closes_socket: true,
         traffic: metrics.health_traffic(),
         connections: metrics.health_connections(),
     }

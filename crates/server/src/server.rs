@@ -114,17 +114,18 @@ impl Server {
         let client_addr = clients.first_addr().unwrap_or(Address::UNIX);
         let health_addr = probes.first_addr();
 
-        let listening = health_port::listening(HealthPort(service), probes.handshake(), &metrics, true);
+        let listening = health_port::listening(HealthPort(service), probes.handshake(), &metrics);
         let mut tasks = vec![tokio::spawn(listening.run(probes.listeners, draining.clone(), drain_timeout))];
         let spawner = ClientListeners { metrics, draining, drain_timeout, limits: http2.limits() };
         let connections_max = client_connections_max(connections_max);
         if http.first_addr().is_none() {
             tasks.push(spawner.spawn(site, handshake, clients.listeners, connections_max));
         } else {
-            let half = |serves_grpc| Arc::new(Half { site: site.clone(), serves_grpc });
+            let grpc_half = Arc::new(Half { site: site.clone(), serves_grpc: true });
+            let http_half = Arc::new(Half { site, serves_grpc: false });
             let http_max = connections_max / HTTP_SHARE_DIVISOR;
-            tasks.push(spawner.spawn(half(true), handshake, clients.listeners, connections_max - http_max));
-            tasks.push(spawner.spawn(half(false), http.handshake(), http.listeners, http_max));
+            tasks.push(spawner.spawn(grpc_half, handshake, clients.listeners, connections_max - http_max));
+            tasks.push(spawner.spawn(http_half, http.handshake(), http.listeners, http_max));
         }
         Ok(Self { client, drain, client_addr, health_addr, tasks })
     }
@@ -176,7 +177,7 @@ impl ClientListeners {
             limits: self.limits.clone(),
             connections_max,
             always_evictable: false,
-            closes: true,
+            closes_socket: true,
             traffic: self.metrics.traffic(),
             connections: self.metrics.connections(),
         };

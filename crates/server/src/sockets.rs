@@ -112,7 +112,8 @@ impl Sockets {
     pub fn serve_probes(self, why: watch::Receiver<String>) -> Result<Starting, ServerError> {
         let (drain, draining) = watch::channel(false);
         let probes = self.metrics.try_clone()?;
-        let listening = health_port::listening(NoNodeYet(why), probes.handshake(), &Metrics::new()?, false);
+        let mut listening = health_port::listening(NoNodeYet(why), probes.handshake(), &Metrics::new()?);
+        listening.closes_socket = false;
         let task = tokio::spawn(listening.run(probes.listeners, draining, STARTING_DRAIN));
         Ok(Starting {
             clients: self.clients.endpoints,

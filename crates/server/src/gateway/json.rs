@@ -63,7 +63,7 @@ impl JsonPieces {
             match self.blob_bytes {
                 Some(left) => self.continue_blob(left).await?,
                 None if self.input.position == object.end => self.end_object(),
-                None => self.field(object.descriptor.clone()).await?,
+                None => self.write_field(object.descriptor.clone()).await?,
             }
         }
         Ok(std::mem::take(&mut self.out).into())
@@ -82,7 +82,7 @@ impl JsonPieces {
         }
     }
 
-    async fn field(&mut self, message: MessageDescriptor) -> Result<(), Status> {
+    async fn write_field(&mut self, message: MessageDescriptor) -> Result<(), Status> {
         let key = self.input.varint().await?;
         let wire_type = WireType::try_from(key & 7).map_err(malformed)?;
         // The value itself, or the length of what follows.
@@ -101,7 +101,7 @@ impl JsonPieces {
             return Ok(());
         }
 
-        self.name(&field)?;
+        self.write_name(&field)?;
         match (field.kind(), length) {
             (Kind::Message(nested), Some(length)) => self.begin_object(nested, length),
             (Kind::Bytes, Some(length)) => {
@@ -126,7 +126,7 @@ impl JsonPieces {
     }
 
     /// Writes what precedes a value of `field`.
-    fn name(&mut self, field: &FieldDescriptor) -> Result<(), Status> {
+    fn write_name(&mut self, field: &FieldDescriptor) -> Result<(), Status> {
         let Some(object) = self.objects.last_mut() else { return Ok(()) };
         let last = object.last.replace(field.clone());
         if field.is_list() && last.as_ref() == Some(field) {

@@ -55,28 +55,34 @@ pub(crate) fn handles(path: &str) -> bool {
     routes::strip_version(path).is_some()
 }
 
+/// What an admitted request is.
+enum Route {
+    /// An `OPTIONS` request, which succeeds on every path.
+    Options,
+    WebSocket(Rpc, Transcoder),
+    Call(Rpc, Transcoder),
+}
+
 /// Responds to a request for a path that the gateway [`handles`].
 pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Content> {
     let cors = site.gateway.cors_headers(&exchange.head);
     let peer = exchange.shared.peer;
-    let admitted = match admit(&site, &exchange) {
-        Ok(None) => Ok((StatusCode::OK, Content::Whole(Bytes::new()))),
-        Ok(Some((rpc, transcoder))) if websocket::is_requested(&exchange.head) => {
-            match websocket::accept(site, exchange, rpc, transcoder) {
-                Ok(response) => return response,
-                Err(refusal) => Err(refusal),
-            }
-        }
-        Ok(Some((rpc, transcoder))) => {
+    let outcome = match admit(&site, &exchange) {
+        Ok(Route::Options) => Ok((StatusCode::OK, Content::Whole(Bytes::new()))),
+        Ok(Route::WebSocket(rpc, transcoder)) => match websocket::accept(site, exchange, rpc, transcoder) {
+            Ok(response) => return response,
+            Err(refusal) => Err(refusal),
+        },
+        Ok(Route::Call(rpc, transcoder)) => {
             let responses = call(site, exchange, rpc, transcoder.clone());
             let json = responses.and_then(move |response| transcoder.clone().response(response));
             Ok(respond(rpc, json.boxed()).await)
         }
         Err(refusal) => Err(refusal),
     };
-    let (code, content) = admitted.unwrap_or_else(|(code, status)| {
+    let (code, content) = outcome.unwrap_or_else(|(code, status)| {
         log_refusal(peer, &status);
-        (code, Content::Whole(error_json(&status, false)))
+        (code, Content::Whole(error_json(&status, Flow::Unary)))
     });
     let mut response = Response::new(content);
     *response.status_mut() = code;
@@ -85,33 +91,32 @@ pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Conte
     response
 }
 
-/// `None` for an `OPTIONS` request, which succeeds on every path.
-fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<Option<(Rpc, Transcoder)>, (StatusCode, Status)> {
+fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<Route, (StatusCode, Status)> {
     if head.method == Method::OPTIONS {
-        return site.gateway.admit_origin(head).map(|()| None);
+        return site.gateway.admit_origin(head).map(|()| Route::Options);
     }
 
     let rpc = if site.gateway.enabled { routes::rpc_of(head.uri.path()) } else { None };
     let route = rpc.and_then(|rpc| Some((rpc, Transcoder::of(rpc)?)));
-    let route = route.ok_or((StatusCode::NOT_FOUND, Status::new(Code::NotFound, "Not Found")))?;
+    let (rpc, transcoder) = route.ok_or((StatusCode::NOT_FOUND, Status::new(Code::NotFound, "Not Found")))?;
     if websocket::is_requested(head) {
-        return Ok(Some(route));
+        return Ok(Route::WebSocket(rpc, transcoder));
     }
     if head.method != Method::POST {
         return Err((StatusCode::NOT_IMPLEMENTED, Status::unimplemented("Method Not Allowed")));
     }
 
     site.gateway.admit_origin(head)?;
-    Ok(Some(route))
+    Ok(Route::Call(rpc, transcoder))
 }
 
 /// The first response decides the HTTP status. A later error is the last line of the stream.
 async fn respond(rpc: Rpc, mut responses: BoxStream<'static, Result<Body, Status>>) -> (StatusCode, Content) {
-    let streamed = rpc.flow() != Flow::Unary;
+    let flow = rpc.flow();
     match responses.next().await.unwrap_or(Ok(Body::Whole(Bytes::new()))) {
-        Err(status) => (http_status(status.code), Content::Whole(error_json(&status, streamed))),
-        Ok(first) if streamed => {
-            let rest = responses.map(|line| line.unwrap_or_else(|status| Body::Whole(error_json(&status, true))));
+        Err(status) => (http_status(status.code), Content::Whole(error_json(&status, flow))),
+        Ok(first) if flow != Flow::Unary => {
+            let rest = responses.map(move |line| line.unwrap_or_else(|status| Body::Whole(error_json(&status, flow))));
             let pieces = stream::iter([first]).chain(rest).flat_map(|line| match line {
                 Body::Whole(bytes) => stream::iter([bytes]).left_stream(),
                 Body::Pieces(long) => long.pieces.map(piece_or_error).right_stream(),
@@ -124,7 +129,7 @@ async fn respond(rpc: Rpc, mut responses: BoxStream<'static, Result<Body, Status
 
 /// An error follows a truncated line, which no parser accepts.
 fn piece_or_error(piece: Result<Bytes, Status>) -> Bytes {
-    piece.unwrap_or_else(|status| error_json(&status, true))
+    piece.unwrap_or_else(|status| error_json(&status, Flow::ServerStream))
 }
 
 /// The size limit of one request in JSON. Base64 takes 4 bytes for 3, and the field names add to that.
@@ -142,7 +147,7 @@ fn call(
     let Exchange { head, body, mut disconnected, shared } = exchange;
     let headers = grpc_headers(head.headers);
     let started = Instant::now();
-    let ended = Arc::new(AtomicBool::new(false));
+    let body_ended = Arc::new(AtomicBool::new(false));
 
     let values_max = site.service.node().config().txn_ops_max.saturating_mul(VALUES_PER_TXN_OP);
     let mut requests = JsonRequests {
@@ -153,13 +158,13 @@ fn call(
         needs_request: rpc.flow() != Flow::BidiStream,
         has_read: false,
         ignores_rest: false,
-        ended: ended.clone(),
+        ended: body_ended.clone(),
     };
-    let (framed, sent) = mpsc::channel(0);
-    let mut responses = JsonResponses(framed);
+    let (sender, receiver) = mpsc::channel(0);
+    let mut responses = JsonResponses(sender);
 
     let run = async move {
-        let open = site.metrics.begin(rpc, started);
+        let open_call = site.metrics.begin(rpc, started);
         site.metrics.client_request(rpc.flow(), None);
         let span = span::begin(rpc, &headers);
 
@@ -169,14 +174,15 @@ fn call(
         };
 
         // A client may half-close after a request, unless the call waits indefinitely or has waited long for memory.
-        let waits = rpc.flow() != Flow::Unary || matches!(rpc, Rpc::Lock | Rpc::Campaign);
-        let gone = async {
+        let waits_indefinitely = rpc.flow() != Flow::Unary || matches!(rpc, Rpc::Lock | Rpc::Campaign);
+        let client_gone = async {
             if matches!(rpc, Rpc::Range | Rpc::Txn) {
                 tokio::time::sleep(HALF_CLOSED_WAIT_MAX).await;
-            } else if !waits {
+            } else if !waits_indefinitely {
                 std::future::pending::<()>().await;
             }
-            poll_fn(|cx| if ended.load(Ordering::Relaxed) { disconnected.poll_unpin(cx) } else { Poll::Pending }).await;
+            poll_fn(|cx| if body_ended.load(Ordering::Relaxed) { disconnected.poll_unpin(cx) } else { Poll::Pending })
+                .await;
         };
 
         let outcome = tokio::select! {
@@ -184,11 +190,11 @@ fn call(
             outcome = within(span.clone(), AssertUnwindSafe(execute).catch_unwind()) => {
                 outcome.unwrap_or_else(|_| Err(panicked(&site.metrics, rpc)))
             }
-            () = gone => Err(cancelled()),
+            () = client_gone => Err(cancelled()),
         };
 
         let code = outcome.as_ref().err().map_or(Code::Ok, |status| status.code);
-        open.ended(code);
+        open_call.ended(code);
         span::record_status(span.as_ref(), code);
         if let Err(status) = outcome {
             log_denial(shared.peer, rpc, &status);
@@ -197,7 +203,7 @@ fn call(
         }
     };
 
-    let messages = sent.map_ok(|messages| stream::iter(messages).map(Ok)).try_flatten();
+    let messages = receiver.map_ok(|messages| stream::iter(messages).map(Ok)).try_flatten();
 
     let running = if rpc.flow() == Flow::Unary {
         run.boxed()
@@ -207,6 +213,7 @@ fn call(
         task.spawn(run);
         async move { drop(task.join_next().await) }.boxed()
     };
+    // It yields no item: polling the returned stream is what runs the call.
     let driver = running.into_stream().filter_map(|()| std::future::ready(None));
     stream::select(driver, messages).boxed()
 }
@@ -255,9 +262,10 @@ fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     parsed.map(Some).ok_or_else(|| Status::new(Code::InvalidArgument, invalid()))
 }
 
-fn error_json(status: &Status, streamed: bool) -> Bytes {
+/// In a stream, the error is a line of its own.
+fn error_json(status: &Status, flow: Flow) -> Bytes {
     let error = serde_json::json!({ "code": status.code as i32, "message": status.message });
-    if streamed { format!("{{\"error\":{error}}}\n") } else { error.to_string() }.into()
+    if flow == Flow::Unary { error.to_string() } else { format!("{{\"error\":{error}}}\n") }.into()
 }
 
 /// gRPC's standard mapping.

@@ -7,32 +7,32 @@ use std::borrow::Cow;
 /// Writes whole numbers like `1.0` and `1e18` as integers, before a parser rounds them to 53 bits.
 pub(super) fn exact_numbers(json: &[u8]) -> Cow<'_, [u8]> {
     let mut rewritten = vec![];
-    let mut copied = 0;
+    let mut copied_to = 0;
     let mut at = 0;
     let mut in_string = false;
 
     while let Some(&byte) = json.get(at) {
-        let mut length = 1;
+        let mut token_bytes = 1;
         match byte {
-            b'\\' => length = 2,
+            b'\\' => token_bytes = 2,
             b'"' => in_string = !in_string,
             b'-' | b'0'..=b'9' if !in_string => {
-                length = json[at..].iter().take_while(|byte| b"0123456789+-.eE".contains(byte)).count();
-                let number = &json[at..at + length];
+                token_bytes = json[at..].iter().take_while(|byte| b"0123456789+-.eE".contains(byte)).count();
+                let number = &json[at..at + token_bytes];
                 if number.iter().any(|byte| b".eE".contains(byte))
                     && let Some(integer) = str::from_utf8(number).ok().and_then(integer)
                 {
-                    rewritten.extend_from_slice(&json[copied..at]);
+                    rewritten.extend_from_slice(&json[copied_to..at]);
                     rewritten.extend_from_slice(integer.to_string().as_bytes());
-                    copied = at + length;
+                    copied_to = at + token_bytes;
                 }
             }
             _ => {}
         }
-        at += length;
+        at += token_bytes;
     }
 
-    if copied == 0 { Cow::Borrowed(json) } else { Cow::Owned([&rewritten, &json[copied..]].concat()) }
+    if copied_to == 0 { Cow::Borrowed(json) } else { Cow::Owned([&rewritten, &json[copied_to..]].concat()) }
 }
 
 /// Writes quoted whole numbers as integers, and removes line breaks from base64. Returns whether anything changed.

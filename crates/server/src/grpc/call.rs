@@ -86,7 +86,7 @@ pub(crate) fn unary<S: CallSite>(
 
     async move {
         let _counted = counted;
-        let open = site.metrics().begin(rpc, started);
+        let open_call = site.metrics().begin(rpc, started);
 
         let work = AssertUnwindSafe(async {
             let bytes = reader.next().await?.ok_or_else(no_message)?;
@@ -103,8 +103,8 @@ pub(crate) fn unary<S: CallSite>(
         .catch_unwind();
 
         // An abandoned list, wait or scan ends early. A write happens anyway, and a hash would keep its thread.
-        let caller =
-            matches!(rpc, Rpc::Range | Rpc::Lock | Rpc::Campaign | Rpc::OperatorUsage).then_some(&mut responder.send);
+        let is_cancellable = matches!(rpc, Rpc::Range | Rpc::Lock | Rpc::Campaign | Rpc::OperatorUsage);
+        let caller = is_cancellable.then_some(&mut responder.send);
         let outcome = UntilCancelled { work: within(span.clone(), work), caller }
             .await
             .unwrap_or_else(|_| Err(panicked(site.metrics(), rpc)));
@@ -119,7 +119,7 @@ pub(crate) fn unary<S: CallSite>(
                 status.code
             }
         };
-        open.ended(code);
+        open_call.ended(code);
         span::record_status(span.as_ref(), code);
         responder.finish(outcome).await;
     }
@@ -148,7 +148,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
 
     async move {
         let _counted = counted;
-        let open = site.metrics().begin(rpc, started);
+        let open_call = site.metrics().begin(rpc, started);
 
         let work = AssertUnwindSafe(async {
             admitted?;
@@ -160,12 +160,11 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
         .catch_unwind();
         let outcome = within(span.clone(), work).await.unwrap_or_else(|_| Err(panicked(site.metrics(), rpc)));
 
-        let code = outcome
-            .as_ref()
-            .err()
-            .inspect(|status| log_denial(peer, rpc, status))
-            .map_or(Code::Ok, |status| status.code);
-        open.ended(code);
+        if let Err(status) = &outcome {
+            log_denial(peer, rpc, status);
+        }
+        let code = outcome.as_ref().err().map_or(Code::Ok, |status| status.code);
+        open_call.ended(code);
         span::record_status(span.as_ref(), code);
         sink.finish(&outcome).await;
     }

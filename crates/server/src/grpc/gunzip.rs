@@ -82,9 +82,9 @@ impl Gunzip {
             return Ok(None);
         }
 
-        let from = self.out.len();
+        let out_before = self.out.len();
         // One byte beyond the limit is enough to detect a message that is too large.
-        let capacity = self.message_bytes_max - from + 1;
+        let capacity = self.message_bytes_max - out_before + 1;
         self.out.reserve(STEP_OUT_BYTES.min(capacity));
 
         let input = &self.input[..self.input.len().min(STEP_IN_BYTES)];
@@ -102,7 +102,7 @@ impl Gunzip {
                 format!("grpc: received message after decompression larger than max {}", self.message_bytes_max),
             ));
         }
-        self.crc.update(&self.out[from..]);
+        self.crc.update(&self.out[out_before..]);
         let consumed = self.input_bytes - self.input.len();
         if consumed > self.out.len() + self.out.len() / 8 + EXCESS_BYTES {
             return Err(damaged("the compressed data is much larger than its content"));
@@ -111,8 +111,8 @@ impl Gunzip {
         if inflated == Inflated::StreamEnd {
             self.read_trailer()?;
             self.in_member = false;
-        } else if read == 0 && self.out.len() == from {
-            return Err(damaged("unexpected EOF"));
+        } else if read == 0 && self.out.len() == out_before {
+            return Err(unexpected_eof());
         }
         Ok(None)
     }
@@ -123,33 +123,34 @@ impl Gunzip {
         const HAS_NAME: u8 = 8;
         const HAS_COMMENT: u8 = 16;
 
-        let all = &self.input[..];
+        let input = &self.input[..];
         let mut at = HEADER_BYTES;
-        let &[0x1f, 0x8b, 8, flags, ..] = all else {
-            return Err(damaged(if all.len() < HEADER_BYTES { "unexpected EOF" } else { "gzip: invalid header" }));
+        // The magic number, then the compression method, which must be deflate.
+        let &[0x1f, 0x8b, 8, flags, ..] = input else {
+            return Err(damaged(if input.len() < HEADER_BYTES { "unexpected EOF" } else { "gzip: invalid header" }));
         };
 
         if flags & HAS_EXTRA != 0 {
-            let &[a, b] = all.get(at..at + 2).ok_or_else(ended)? else { return Err(ended()) };
+            let &[a, b] = input.get(at..at + 2).ok_or_else(unexpected_eof)? else { return Err(unexpected_eof()) };
             at += 2 + usize::from(u16::from_le_bytes([a, b]));
         }
         for field in [HAS_NAME, HAS_COMMENT] {
             if flags & field != 0 {
-                let text = all.get(at..).ok_or_else(ended)?;
-                at += 1 + text.iter().position(|&b| b == 0).ok_or_else(ended)?;
+                let text = input.get(at..).ok_or_else(unexpected_eof)?;
+                at += 1 + text.iter().position(|&b| b == 0).ok_or_else(unexpected_eof)?;
             }
         }
         if flags & HAS_CHECKSUM != 0 {
-            let &[a, b] = all.get(at..at + 2).ok_or_else(ended)? else { return Err(ended()) };
+            let &[a, b] = input.get(at..at + 2).ok_or_else(unexpected_eof)? else { return Err(unexpected_eof()) };
             let mut crc = Crc::new();
-            crc.update(&all[..at]);
+            crc.update(&input[..at]);
             if crc.sum() as u16 != u16::from_le_bytes([a, b]) {
                 return Err(damaged("gzip: invalid header"));
             }
             at += 2;
         }
-        if at > all.len() {
-            return Err(ended());
+        if at > input.len() {
+            return Err(unexpected_eof());
         }
 
         self.input.advance(at);
@@ -160,7 +161,7 @@ impl Gunzip {
 
     fn read_trailer(&mut self) -> Result<(), Status> {
         if self.input.len() < TRAILER_BYTES {
-            return Err(ended());
+            return Err(unexpected_eof());
         }
         if (self.input.get_u32_le(), self.input.get_u32_le()) != (self.crc.sum(), self.crc.amount()) {
             return Err(damaged("gzip: invalid checksum"));
@@ -169,7 +170,7 @@ impl Gunzip {
     }
 }
 
-fn ended() -> Status {
+fn unexpected_eof() -> Status {
     damaged("unexpected EOF")
 }
 

@@ -173,7 +173,7 @@ impl World {
             limits: ConnectionLimits::default(),
             connections_max: 100,
             always_evictable: false,
-            closes: true,
+            closes_socket: true,
             traffic: metrics.traffic(),
             connections: metrics.connections(),
         };

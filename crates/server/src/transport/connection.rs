@@ -2,7 +2,7 @@
 //! few writes.
 
 use super::ping_policy::{PingPolicy, WITH_CALLS};
-use super::shared::{Client, ConnShared};
+use super::shared::{Client, ConnShared, until_draining};
 use super::wire::Wire;
 use super::{Incoming, Routes, Work, stall};
 use bytes::Bytes;
@@ -114,21 +114,8 @@ where
         sleep(STALLED_HANDSHAKE_DELAY).await;
     }
 
-    let mut builder = h2::server::Builder::new();
-    builder
-        .initial_window_size(limits.stream_window_bytes)
-        .initial_connection_window_size(limits.connection_window_bytes)
-        .data_frame_budget(limits.frame_overhead_bytes_max)
-        .max_concurrent_streams(limits.streams_max)
-        .max_send_buffer_size(limits.stream_send_bytes_max)
-        .max_pending_accept_reset_streams(limits.resets_max)
-        // A call gets its response as soon as its message has arrived, so a separate END_STREAM frame can come later.
-        // `h2` ignores that frame only while it remembers the stream, for seconds. After 1,024 frames for forgotten
-        // streams over the connection's whole lifetime, it closes the connection.
-        .max_concurrent_reset_streams(limits.resets_max)
-        .max_header_list_size(limits.header_bytes_max);
-
     let handshake_wire = wire.clone();
+    let builder = h2_builder(limits);
     let mut handshake = pin!(builder.handshake::<_, Bytes>(wire.clone()));
     let flushed_handshake = poll_fn(move |cx| {
         handshake_wire.begin_turn();
@@ -144,11 +131,7 @@ where
 
     let ping_pong = h2.ping_pong();
     let shared = ConnShared::new(client, drain.clone(), routes.request_budget(), routes.response_budget());
-    let mut drain = drain;
-    let mut drained = Box::pin(async move {
-        // An error means that the server is gone, which counts as draining.
-        let _ = drain.wait_for(|&draining| draining).await;
-    });
+    let mut drain_begun = Box::pin(until_draining(drain));
     let mut driver = Driver {
         h2,
         wire,
@@ -170,9 +153,10 @@ where
         },
     };
 
-    // `h2` wakes this task for every response that the task itself sends.
+    // A turn is one poll by Tokio. `h2` wakes this task for every response that the task itself sends, so the driver is
+    // polled again within the turn, unless it has yielded.
     let is_new_turn = AtomicBool::new(true);
-    let mut polls = Box::pin(netsy_runtime::inline::repolling(poll_fn(|cx| {
+    let mut driving = Box::pin(netsy_runtime::inline::repolling(poll_fn(|cx| {
         if is_new_turn.swap(false, Ordering::Relaxed) {
             driver.wire.begin_turn();
         } else if driver.yielded {
@@ -181,26 +165,43 @@ where
             driver.wire.continue_turn();
         }
 
-        if !driver.draining && drained.as_mut().poll(cx).is_ready() {
+        if !driver.draining && drain_begun.as_mut().poll(cx).is_ready() {
             driver.draining = true;
             driver.h2.graceful_shutdown();
         }
         driver.poll(cx)
     })));
-    let ended = poll_fn(|cx| {
+    let outcome = poll_fn(|cx| {
         is_new_turn.store(true, Ordering::Relaxed);
-        polls.as_mut().poll(cx)
+        driving.as_mut().poll(cx)
     })
     .await;
-    drop(polls);
+    drop(driving);
 
-    if ended.is_ok() && driver.draining {
+    if outcome.is_ok() && driver.draining {
         let wire = driver.wire.clone();
         drop(driver);
         // Everything has been sent. Close after LINGER even if the client has not.
         let _ = tokio::time::timeout(LINGER, poll_fn(|cx| wire.poll_discard(cx))).await;
     }
-    ended
+    outcome
+}
+
+fn h2_builder(limits: &ConnectionLimits) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(limits.stream_window_bytes)
+        .initial_connection_window_size(limits.connection_window_bytes)
+        .data_frame_budget(limits.frame_overhead_bytes_max)
+        .max_concurrent_streams(limits.streams_max)
+        .max_send_buffer_size(limits.stream_send_bytes_max)
+        .max_pending_accept_reset_streams(limits.resets_max)
+        // A call gets its response as soon as its message has arrived, so a separate END_STREAM frame can come later.
+        // `h2` ignores that frame only while it remembers the stream, for seconds. After 1,024 frames for forgotten
+        // streams over the connection's whole lifetime, it closes the connection.
+        .max_concurrent_reset_streams(limits.resets_max)
+        .max_header_list_size(limits.header_bytes_max);
+    builder
 }
 
 fn h2_error(error: h2::Error) -> io::Error {
@@ -233,12 +234,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
 
         // Backpressure: read no more requests from a client that does not read its responses.
         if self.wire.is_congested() {
-            if let Poll::Ready(result) = self.wire.poll_drain(cx) {
-                result?;
-            } else {
+            let Poll::Ready(written) = self.wire.poll_drain(cx) else {
                 self.check_eviction(cx)?;
                 return self.keepalive.poll(&self.wire, cx);
-            }
+            };
+            written?;
         }
         self.eviction = None;
 
@@ -248,9 +248,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
                 return Poll::Ready(Ok(()));
             }
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(cx) {
-                progress = Progress::Some;
+                progress = Progress::Worked;
             }
-            if progress == Progress::None {
+            if progress == Progress::Idle {
                 break;
             }
         }
@@ -277,8 +277,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
     }
 
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> io::Result<Progress> {
-        let mut progress = Progress::None;
+        let mut progress = Progress::Idle;
         loop {
+            // At the limit, the connection is still driven, but new calls wait.
             if self.shared.unary_calls.load(Ordering::Relaxed) >= self.calls_max {
                 return match self.h2.poll_closed(cx) {
                     Poll::Ready(result) => result.map(|()| Progress::Closed).map_err(h2_error),
@@ -291,11 +292,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
                 Poll::Ready(None) => return Ok(Progress::Closed),
                 Poll::Ready(Some(Err(e))) => return Err(h2_error(e)),
                 Poll::Ready(Some(Ok((request, send)))) => {
-                    progress = Progress::Some;
+                    progress = Progress::Worked;
                     if self.routes.is_stalled()
                         && Rpc::of_path(request.uri().path()).is_some_and(Rpc::is_refused_in_stall)
                     {
-                        self.send_away(send);
+                        self.refuse_and_drain(send);
                         continue;
                     }
                     let (head, body) = request.into_parts();
@@ -307,7 +308,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
 
     /// Refuses a call and ends the connection. etcd's client does not retry a write after any gRPC status, but gRPC itself
     /// retries a refused stream, and the GOAWAY makes it choose another connection.
-    fn send_away(&mut self, mut send: SendResponse<Bytes>) {
+    fn refuse_and_drain(&mut self, mut send: SendResponse<Bytes>) {
         if !std::mem::replace(&mut self.draining, true) {
             self.h2.graceful_shutdown();
         }
@@ -362,8 +363,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
-    None,
-    Some,
+    Idle,
+    Worked,
     Closed,
 }
 

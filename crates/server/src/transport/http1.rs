@@ -3,7 +3,7 @@
 use super::Routes;
 use super::connection::ConnectionLimits;
 use super::exchange::{Content, Exchange, Session};
-use super::shared::{Client, ConnShared};
+use super::shared::{Client, ConnShared, until_draining};
 use super::stall;
 use super::wire::Wire;
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub(super) async fn serve<S, R>(
     routes: Arc<R>,
     limits: &ConnectionLimits,
     client: Client,
-    mut drain: watch::Receiver<bool>,
+    drain: watch::Receiver<bool>,
 ) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -46,14 +46,15 @@ where
     let got_request = Arc::new(AtomicBool::new(false));
     let got_request_flag = got_request.clone();
     let shared = ConnShared::new(client, drain.clone(), routes.request_budget(), routes.response_budget());
-    let peeked = wire.clone();
+    let service_wire = wire.clone();
     let upgrade: Arc<Mutex<Option<(OnUpgrade, Session)>>> = Arc::default();
     let upgrade_slot = upgrade.clone();
+
     let service = service_fn(move |mut request: Request<Incoming>| {
         got_request_flag.store(true, Ordering::Relaxed);
         let on_upgrade = hyper::upgrade::on(&mut request);
         let (head, body) = request.into_parts();
-        let wire = peeked.clone();
+        let wire = service_wire.clone();
         // Go's server also takes a half-close for a disconnect. A pipelined request means that the client is still there.
         let disconnected = std::future::poll_fn(move |cx| match wire.poll_peek(cx, |next| !next.is_empty()) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
@@ -74,6 +75,7 @@ where
         };
         routes.clone().exchange(exchange).map(|response| Ok::<_, !>(response.map(into_body)))
     });
+
     let mut connection = pin!(
         hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
@@ -84,23 +86,18 @@ where
             .serve_connection(TokioIo::new(wire), service)
             .with_upgrades()
     );
-    let mut drained = pin!(async move {
-        // An error means that the server is gone, which counts as draining.
-        let _ = drain.wait_for(|&draining| draining).await;
-    });
+    let mut drain_begun = pin!(until_draining(drain));
     // The first request needs its own timer: hyper has one header timeout for all requests, which includes idle time.
     let mut first_request_timer = pin!(tokio::time::sleep(limits.handshake_timeout));
     let mut draining = false;
     std::future::poll_fn(|cx| {
-        if !draining && drained.as_mut().poll(cx).is_ready() {
+        if !draining && drain_begun.as_mut().poll(cx).is_ready() {
             draining = true;
             connection.as_mut().graceful_shutdown();
         }
         let served = connection.as_mut().poll(cx).map_err(io::Error::other);
-        if served.is_pending()
-            && !got_request.load(Ordering::Relaxed)
-            && first_request_timer.as_mut().poll(cx).is_ready()
-        {
+        let awaits_first_request = served.is_pending() && !got_request.load(Ordering::Relaxed);
+        if awaits_first_request && first_request_timer.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         served

@@ -3,7 +3,7 @@
 use super::connection::{self, ConnectionLimits};
 use super::handshake::Handshake;
 use super::http1;
-use super::shared::Client;
+use super::shared::{Client, until_draining};
 use super::wire::Wire;
 use super::{Routes, accept_queue};
 use crate::metrics::{ConnectionGauge, Traffic};
@@ -44,7 +44,7 @@ pub(crate) struct Listening<R, A> {
     /// requests.
     pub(crate) always_evictable: bool,
     /// Whether the socket closes after the drain. If not, another listener shares it and inherits its accept queue.
-    pub(crate) closes: bool,
+    pub(crate) closes_socket: bool,
     pub(crate) traffic: Traffic,
     pub(crate) connections: ConnectionGauge,
 }
@@ -67,11 +67,11 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
 
         // Close the listening socket before notifying the connections, so that a client that reconnects immediately
         // after a GOAWAY is refused immediately.
-        let (leave, leaving) = watch::channel(false);
+        let (drain_connections, connection_drain) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let newcomers = PendingHandshakes::default();
-        let full = LogRateLimit::default();
-        let admission = Admission { newcomers, full, leaving };
+        let full_warnings = LogRateLimit::default();
+        let admission = Admission { newcomers, full_warnings, connection_drain };
 
         {
             let accept_failures = LogRateLimit::default();
@@ -81,7 +81,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                     biased;
                     () = &mut stop_accepting => break,
                     Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
-                        note_end(ended);
+                        log_if_panicked(ended);
                         continue;
                     }
                     // Above the cap, a dismissed connection has yet to release its descriptor.
@@ -107,18 +107,18 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             }
         }
 
-        if this.closes {
+        if this.closes_socket {
             for connection in accept_queue::close(listeners) {
                 this.clone().admit(&mut tasks, &admission, connection);
             }
         } else {
             drop(listeners);
         }
-        leave.send_replace(true);
+        drain_connections.send_replace(true);
 
         let finished = async {
             while let Some(ended) = tasks.join_next().await {
-                note_end(ended);
+                log_if_panicked(ended);
             }
         };
         if tokio::time::timeout(drain_timeout, finished).await.is_err() {
@@ -135,7 +135,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
     async fn stop_accepting(&self, listeners: &Listeners, drain: &mut watch::Receiver<bool>) {
         // An error means that the server is gone, which counts as draining.
         let _ = drain.wait_for(|&draining| draining).await;
-        if self.closes {
+        if self.closes_socket {
             let mut filtered = false;
             for listener in listeners.as_slice().iter().filter_map(Listener::as_tcp) {
                 match accept_queue::drop_new_syns(listener) {
@@ -150,10 +150,10 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
     }
 
     fn admit(self: Arc<Self>, tasks: &mut JoinSet<()>, admission: &Admission, connection: Connection) {
-        let Admission { newcomers, full, leaving } = admission;
+        let Admission { newcomers, full_warnings, connection_drain } = admission;
         let is_full = tasks.len() >= self.connections_max;
         let refused = is_full && !newcomers.evict_oldest();
-        if is_full && let Some(not_logged) = full.allow() {
+        if is_full && let Some(not_logged) = full_warnings.allow() {
             warn!(
                 event = "connections_full",
                 addr = %connection.remote,
@@ -166,7 +166,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         if refused {
             self.connections.refused();
         } else {
-            tasks.spawn(self.connection(connection, newcomers.add(), leaving.clone()));
+            tasks.spawn(self.connection(connection, newcomers.add(), connection_drain.clone()));
         }
     }
 
@@ -203,7 +203,7 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
             Ok::<_, io::Error>((wire, certificate, head.starts_with(PREFACE)))
         };
         let drain_deadline = async {
-            draining(drain.clone()).await;
+            until_draining(drain.clone()).await;
             tokio::time::sleep(self.limits.handshake_timeout_draining).await;
         };
         let (wire, certificate, is_http2) = tokio::select! {
@@ -236,17 +236,12 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
 /// The state for admitting new connections.
 struct Admission {
     newcomers: PendingHandshakes,
-    full: LogRateLimit,
-    leaving: watch::Receiver<bool>,
+    full_warnings: LogRateLimit,
+    connection_drain: watch::Receiver<bool>,
 }
 
 fn evicted() -> io::Error {
     io::Error::other("evicted by a newer connection")
-}
-
-async fn draining(mut drain: watch::Receiver<bool>) {
-    // An error means that the server is gone, which counts as draining.
-    let _ = drain.wait_for(|&draining| draining).await;
 }
 
 /// Whether `head` is long enough to tell HTTP/2 from HTTP/1.
@@ -261,7 +256,7 @@ pub(super) fn is_per_connection(error: &io::Error) -> bool {
     )
 }
 
-fn note_end(ended: Result<(), tokio::task::JoinError>) {
+fn log_if_panicked(ended: Result<(), tokio::task::JoinError>) {
     if ended.is_err_and(|error| error.is_panic()) {
         // The panic's own log line has its message.
         tracing::error!(event = "connection_panicked", "a connection task panicked; other connections are unaffected");

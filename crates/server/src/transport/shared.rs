@@ -69,6 +69,12 @@ impl ConnShared {
     }
 }
 
+/// Resolves when the server begins to drain.
+pub(super) async fn until_draining(mut drain: watch::Receiver<bool>) {
+    // An error means that the server is gone, which counts as draining.
+    let _ = drain.wait_for(|&draining| draining).await;
+}
+
 /// Counts a call as in progress until it is dropped.
 pub(crate) struct Counted {
     shared: Arc<ConnShared>,

@@ -130,7 +130,7 @@ fn start_as<A: Acceptor>(
         limits,
         connections_max,
         always_evictable,
-        closes: true,
+        closes_socket: true,
         traffic: metrics.traffic(),
         connections: metrics.connections(),
     };

@@ -48,10 +48,10 @@ struct Inner<S> {
     turn: usize,
     /// Whether the buffer ends at a frame boundary, so that a frame can be injected.
     at_boundary: bool,
-    /// Whether every flush goes to the socket, as HTTP/1 needs.
-    through: bool,
+    /// For HTTP/1, every flush goes to the socket, and reads are not filtered.
+    is_http1: bool,
     /// The socket had nothing to read in this turn, and will wake the task. `h2` reads again for every call that it accepts.
-    is_drained: bool,
+    read_would_block: bool,
     meter: FrameMeter,
     authority: AuthorityFilter,
     /// The client's address and its detector; HTTP/2 only.
@@ -68,8 +68,8 @@ impl<S> Wire<S> {
             head_read: 0,
             turn: TURN_BYTES,
             at_boundary: true,
-            through: false,
-            is_drained: false,
+            is_http1: false,
+            read_would_block: false,
             meter: FrameMeter::new(),
             authority: AuthorityFilter::new(),
             refusals: None,
@@ -80,7 +80,7 @@ impl<S> Wire<S> {
 
     /// From now on every flush goes to the socket.
     pub(crate) fn write_through(&self) {
-        self.0.lock().through = true;
+        self.0.lock().is_http1 = true;
     }
 
     /// Logs the HTTP/2 errors sent to the client at `addr`. Must be called before the first write.
@@ -92,12 +92,12 @@ impl<S> Wire<S> {
     pub(crate) fn begin_turn(&self) {
         let mut inner = self.0.lock();
         inner.turn = TURN_BYTES;
-        inner.is_drained = false;
+        inner.read_would_block = false;
     }
 
     /// Must be called if the task is polled again within a turn, because the socket may have woken it.
     pub(crate) fn continue_turn(&self) {
-        self.0.lock().is_drained = false;
+        self.0.lock().read_would_block = false;
     }
 
     /// Whether there is something to write out.
@@ -213,10 +213,10 @@ fn wrote(traffic: &Traffic, bytes: usize) {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
-        if inner.through {
+        if inner.is_http1 {
             return inner.poll_read_unfiltered(cx, buf);
         }
-        if inner.is_drained {
+        if inner.read_would_block {
             return Poll::Pending;
         }
 
@@ -224,7 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
         // The filter may hold back a whole read. Returning no bytes would signal end of file, so read again.
         while !inner.authority.pop(buf.remaining(), |bytes| buf.put_slice(bytes)) {
             let read = inner.poll_read_unfiltered(cx, buf);
-            inner.is_drained = read.is_pending();
+            inner.read_would_block = read.is_pending();
             ready!(read)?;
             let received = &mut buf.filled_mut()[before..];
             if received.is_empty() {
@@ -245,7 +245,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let inner = &mut *self.0.lock();
-        if inner.turn == 0 && !inner.through {
+        if inner.turn == 0 && !inner.is_http1 {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -263,7 +263,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Wire<S> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
         inner.at_boundary = true;
-        if inner.through { inner.poll_drain(cx) } else { Poll::Ready(Ok(())) }
+        if inner.is_http1 { inner.poll_drain(cx) } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

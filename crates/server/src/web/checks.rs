@@ -62,20 +62,9 @@ impl Check {
                 Ok(())
             }
             Self::LinearizableRead => service.check_linearizable_read().await.map_err(Failure::Read),
-            Self::NonLearner => {
-                if service.node().is_learner() {
-                    Err(Failure::Learner)
-                } else {
-                    Ok(())
-                }
-            }
-            Self::NotDraining => {
-                if service.is_draining() {
-                    Err(Failure::Draining)
-                } else {
-                    Ok(())
-                }
-            }
+            Self::NonLearner if service.node().is_learner() => Err(Failure::Learner),
+            Self::NotDraining if service.is_draining() => Err(Failure::Draining),
+            Self::NonLearner | Self::NotDraining => Ok(()),
             Self::Storage => service.node().status().unready.map_or(Ok(()), |why| Err(Failure::Storage(why))),
         }
     }

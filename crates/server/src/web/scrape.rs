@@ -56,29 +56,30 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
 }
 
 fn node(service: &Service, page: &mut Page) {
-    let status = service.node().status();
-    let identity = service.node().identity();
+    let node = service.node();
+    let status = node.status();
+    let identity = node.identity();
 
     let has_leader = status.leader_member_id != 0;
     page.gauge("etcd_server_has_leader", "Whether a leader is known.", u8::from(has_leader));
-    let leads = has_leader && status.leader_member_id == identity.member_id();
-    page.gauge("etcd_server_is_leader", "Whether this node is the leader.", u8::from(leads));
-    page.gauge("etcd_server_is_learner", "Whether this node has no vote.", u8::from(service.node().is_learner()));
+    let is_leader = has_leader && status.leader_member_id == identity.member_id();
+    page.gauge("etcd_server_is_leader", "Whether this node is the leader.", u8::from(is_leader));
+    page.gauge("etcd_server_is_learner", "Whether this node has no vote.", u8::from(node.is_learner()));
     let help = "Elections this process has seen.";
-    page.count("etcd_server_leader_changes_seen_total", help, &service.node().metrics().leader_changes);
+    page.count("etcd_server_leader_changes_seen_total", help, &node.metrics().leader_changes);
     let help = "Voters the cluster is waiting for after losing quorum.";
     page.gauge("netsy_quorum_missing_voters", help, status.missing_voters);
 
-    let by_voters = service.node().elections() == Elections::Voters;
+    let by_voters = node.elections() == Elections::Voters;
     page.gauge(
         "netsy_elections_by_voters",
         "Whether the cluster is set to elections by the voters.",
         u8::from(by_voters),
     );
     let help = "Whether the voters could elect a Primary without the bucket now.";
-    page.gauge("netsy_elections_delegated", help, u8::from(service.node().elects_without_bucket()));
+    page.gauge("netsy_elections_delegated", help, u8::from(node.elects_without_bucket()));
 
-    let encryption = service.node().encryption();
+    let encryption = node.encryption();
     page.gauge("netsy_bucket_encrypted", "Whether new objects are encrypted by netsy.", u8::from(encryption.is_some()));
     let has_plaintext = encryption.is_none_or(|state| state.plaintext_remains);
     page.gauge(
@@ -98,7 +99,7 @@ fn node(service: &Service, page: &mut Page) {
     page.gauge("netsy_term", "The term of the Primary.", status.term.0);
     page.gauge("etcd_server_proposals_committed_total", "Index of the newest committed entry.", status.index.0);
     page.gauge("etcd_server_proposals_applied_total", "Index of the newest applied entry.", status.applied_index.0);
-    let metrics = service.node().metrics();
+    let metrics = node.metrics();
     let pending = metrics.proposals_pending.load(Ordering::Relaxed);
     page.gauge("etcd_server_proposals_pending", "Writes awaiting a response.", pending);
     page.count("etcd_server_proposals_failed_total", "Writes that failed.", &metrics.proposals_failed);
@@ -111,24 +112,20 @@ fn node(service: &Service, page: &mut Page) {
         status.db_size_in_use,
     );
     page.gauge("etcd_server_quota_backend_bytes", "Bytes past which NOSPACE is raised.", status.db_quota);
-    page.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", service.node().revision().0);
-    page.gauge(
-        "etcd_debugging_mvcc_compact_revision",
-        "The lowest readable revision.",
-        service.node().compact_revision().0,
-    );
+    page.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", node.revision().0);
+    page.gauge("etcd_debugging_mvcc_compact_revision", "The lowest readable revision.", node.compact_revision().0);
 
     page.head(MetricType::GAUGE, "netsy_alarm", "Active alarms.");
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
-        let active = status.alarms.iter().filter(|(_, found)| *found == kind).count();
+        let active = status.alarms.iter().filter(|(_, raised)| *raised == kind).count();
         page.sample(&[("alarm", alarm_name(kind))], active);
     }
     page.gauge("netsy_ready", "Whether the node can serve.", u8::from(status.unready.is_none()));
 
     page.head(MetricType::GAUGE, "etcd_server_version", "The etcd version reported to clients.");
-    page.sample(&[("server_version", versions::of(service.node()).server)], 1);
+    page.sample(&[("server_version", versions::of(node).server)], 1);
     page.head(MetricType::GAUGE, "etcd_cluster_version", "The cluster version reported to clients.");
-    page.sample(&[("cluster_version", versions::of(service.node()).cluster)], 1);
+    page.sample(&[("cluster_version", versions::of(node).cluster)], 1);
 }
 
 fn states(service: &Service, stats: &NodeStats, page: &mut Page) {
@@ -327,8 +324,8 @@ fn writes(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let primary = stats.primary.as_ref();
     let help = "Entries per group commit.";
     page.histogram("netsy_write_batch_entries", help, &metrics.batches);
-    let now = primary.map(|primary| PATHS[primary.path as usize]);
-    page.state("netsy_primary_write_path", "The current commit path.", "path", &PATHS, now);
+    let current_path = primary.map(|primary| PATHS[primary.path as usize]);
+    page.state("netsy_primary_write_path", "The current commit path.", "path", &PATHS, current_path);
 
     let reported_paths: &[WritePath] = if primary.is_some() { &WritePath::ALL } else { &[] };
     let paths = || reported_paths.iter().copied().zip(PATHS);
@@ -368,14 +365,14 @@ fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     page.gauge_if(name, "Replica receipts that a write needs.", primary.map(|p| p.required_receipts));
 
     let replicas = || primary.into_iter().flat_map(|primary| &primary.replicas);
-    let follow = || replicas().filter(|replica| replica.silent_for.is_some());
-    let count = |count: usize| primary.map(|_| count);
-    page.gauge_if("netsy_primary_replication_streams", "Open replication streams.", count(follow().count()));
-    let healthy = follow().filter(|replica| replica.healthy);
-    page.gauge_if("netsy_primary_healthy_replicas", "Connected, responsive replicas.", count(healthy.count()));
-    let receipted = follow().filter(|replica| replica.lag.is_some_and(|lag| !lag.behind));
+    let connected = || replicas().filter(|replica| replica.silent_for.is_some());
+    let if_primary = |count: usize| primary.map(|_| count);
+    page.gauge_if("netsy_primary_replication_streams", "Open replication streams.", if_primary(connected().count()));
+    let healthy = connected().filter(|replica| replica.healthy);
+    page.gauge_if("netsy_primary_healthy_replicas", "Connected, responsive replicas.", if_primary(healthy.count()));
+    let receipted = connected().filter(|replica| replica.lag.is_some_and(|lag| !lag.behind));
     let help = "Replicas that have every committed entry.";
-    page.gauge_if("netsy_primary_receipted_replicas", help, count(receipted.count()));
+    page.gauge_if("netsy_primary_receipted_replicas", help, if_primary(receipted.count()));
 
     let name = "netsy_primary_replica_lag_entries";
     page.head(MetricType::GAUGE, name, "Entries that the replica has not acknowledged.");
@@ -400,8 +397,8 @@ fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
 
     let name = "netsy_replica_proxy_request_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Latency of requests forwarded to the Primary.");
-    let passed_on = &metrics.passed_on;
-    let results = [("success", &passed_on.answered), ("not_run", &passed_on.not_run), ("unknown", &passed_on.unknown)];
+    let forwarded = &metrics.passed_on;
+    let results = [("success", &forwarded.answered), ("not_run", &forwarded.not_run), ("unknown", &forwarded.unknown)];
     let is_replica = age.is_some();
     if is_replica {
         for (label, took) in results {
@@ -452,8 +449,8 @@ fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let elections = &metrics.elections;
     let elector = stats.elector;
     // A successor runs the election of a leadership transfer without being the Elector.
-    let elects = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);
-    let ends: &[_] = if elects { &ELECTION_ENDS } else { &[] };
+    let runs_elections = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);
+    let ends: &[_] = if runs_elections { &ELECTION_ENDS } else { &[] };
 
     let name = "netsy_elector_primary_elections_total";
     page.head(MetricType::COUNTER, name, "Finished Primary elections.");
@@ -470,7 +467,7 @@ fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let name = "netsy_elector_primary_election_contacts_total";
     page.head(MetricType::COUNTER, name, "Promise requests sent to nodes.");
     let contacts = [("success", &elections.promised), ("refused", &elections.refused), ("failure", &elections.silent)];
-    if elects {
+    if runs_elections {
         for (label, count) in contacts {
             page.sample(&[("result", label)], count.load(Ordering::Relaxed));
         }
@@ -496,21 +493,21 @@ fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
 }
 
 fn object_storage(store: &BucketMetrics, page: &mut Page) {
-    type Of = fn(&KindCounts) -> &CallCounts;
+    type CallsOf = fn(&KindCounts) -> &CallCounts;
     let kinds = || ObjectKind::ALL.into_iter().map(move |kind| (kind.label(), store.of(kind)));
-    let writes: Of = |of| &of.writes;
-    let reads: Of = |of| &of.reads;
-    let deletes: Of = |of| &of.deletes;
+    let writes: CallsOf = |counts| &counts.writes;
+    let reads: CallsOf = |counts| &counts.reads;
+    let deletes: CallsOf = |counts| &counts.deletes;
 
-    for (name, help, calls, ends) in [
+    for (name, help, calls, outcomes) in [
         ("netsy_object_storage_writes_total", "Object writes.", writes, CallOutcome::OF_WRITES),
         ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallOutcome::OF_READS),
         ("netsy_object_storage_deletes_total", "Objects deleted.", deletes, CallOutcome::OF_DELETES),
     ] {
         page.head(MetricType::COUNTER, name, help);
         for (kind, counts) in kinds() {
-            for end in ends {
-                page.sample(&[("kind", kind), ("result", end.label())], calls(counts).count_of(*end));
+            for outcome in outcomes {
+                page.sample(&[("kind", kind), ("result", outcome.label())], calls(counts).count_of(*outcome));
             }
         }
     }

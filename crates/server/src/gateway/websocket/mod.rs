@@ -42,8 +42,9 @@ pub(super) fn accept(
     transcoder: Transcoder,
 ) -> Result<Response<Content>, (StatusCode, Status)> {
     let Exchange { mut head, shared, .. } = exchange;
-    let cookie = items(&head.headers, header::COOKIE, ';').find_map(|cookie| cookie.strip_prefix("token="));
-    site.gateway.admit_websocket(&head, cookie.is_some() || shared.connection.certificate.is_some())?;
+    let cookie_token = items(&head.headers, header::COOKIE, ';').find_map(|cookie| cookie.strip_prefix("token="));
+    let has_credentials = cookie_token.is_some() || shared.connection.certificate.is_some();
+    site.gateway.admit_websocket(&head, has_credentials)?;
 
     let mut headers = HeaderMap::from_iter([
         (header::CONNECTION, HeaderValue::from_static("Upgrade")),
@@ -56,8 +57,8 @@ pub(super) fn accept(
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
 
-    let offered = if offers_bearer { protocols.get(1).copied() } else { None };
-    if let Some(token) = cookie.or(offered) {
+    let bearer_token = if offers_bearer { protocols.get(1).copied() } else { None };
+    if let Some(token) = cookie_token.or(bearer_token) {
         let token = HeaderValue::from_str(token.trim_matches('"')).map_err(|_| bad_handshake())?;
         head.headers.insert(header::AUTHORIZATION, token);
     }

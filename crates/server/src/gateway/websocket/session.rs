@@ -31,20 +31,19 @@ pub(super) async fn serve(
     let mut socket = Socket::new(upgraded, shared.clone(), request_bytes_max(&site));
     let budget = site.service.node().response_budget().clone();
     let peer = shared.peer;
-    let streamed = rpc.flow() != Flow::Unary;
-    let (requests, received) = mpsc::channel(1);
-    let of_requests = transcoder.clone();
+    let (request_sender, request_receiver) = mpsc::channel(1);
+    let request_transcoder = transcoder.clone();
     let start = async move {
-        let body = request_body(rpc, received, &shared).await?;
+        let body = request_body(rpc, request_receiver, &shared).await?;
         let exchange = Exchange { head, body, disconnected: future::pending().boxed(), shared };
-        Ok(call(site, exchange, rpc, of_requests))
+        Ok(call(site, exchange, rpc, request_transcoder))
     };
     let responses = start.map(|started| started.unwrap_or_else(|status| stream::iter([Err(status)]).boxed()));
     let mut responses = responses.flatten_stream().boxed();
 
     let outcome = loop {
         // Once the call takes no more requests, messages are discarded.
-        let receive = async { (requests.reserve().await.ok(), socket.receive().await) };
+        let receive = async { (request_sender.reserve().await.ok(), socket.receive().await) };
         tokio::select! {
             response = responses.next() => {
                 let body = match response {
@@ -75,7 +74,7 @@ pub(super) async fn serve(
     drop(responses);
     if let Err(status) = outcome {
         // An error means that the client is gone, or that the library has closed the WebSocket with its own reason.
-        let _ = socket.send(Outgoing::Short(error_json(&status, streamed))).await;
+        let _ = socket.send(Outgoing::Short(error_json(&status, rpc.flow()))).await;
     }
     socket.close().await;
 }

@@ -26,6 +26,11 @@ const AUTHORITY_NAME: &[u8] = b":authority";
 /// A string has only one valid Huffman encoding, so names are compared without decoding them.
 const AUTHORITY_NAME_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 
+/// The lowest first byte of each representation (section 6). Lower bytes start a literal that is not inserted.
+const INDEXED_FIELD: u8 = 0x80;
+const INSERTED_LITERAL: u8 = 0x40;
+const TABLE_SIZE_UPDATE: u8 = 0x20;
+
 /// The block is truncated or has an oversized integer.
 pub(super) struct Malformed;
 
@@ -55,30 +60,30 @@ impl BlockEditor {
         let mut edited: Option<Vec<u8>> = None;
         let mut reader = Reader(block);
         while let Some(&first) = reader.0.first() {
-            let field = reader.0;
+            let rest = reader.0;
             let prefix_mask = match first {
-                0x80.. => 0x7f,
-                0x40.. => 0x3f,
-                0x20.. => 0x1f,
+                INDEXED_FIELD.. => 0x7f,
+                INSERTED_LITERAL.. => 0x3f,
+                TABLE_SIZE_UPDATE.. => 0x1f,
                 _ => 0x0f,
             };
             let index = reader.integer(prefix_mask)?;
             let after_index = reader.0;
 
             let edit = match first {
-                0x80.. => self.indexed_field(index),
-                0x40.. => self.literal_field(index, &mut reader, true)?,
-                // A dynamic table size update.
-                0x20.. => Edit::Keep,
+                INDEXED_FIELD.. => self.indexed_field(index),
+                INSERTED_LITERAL.. => self.literal_field(index, &mut reader, true)?,
+                TABLE_SIZE_UPDATE.. => Edit::Keep,
                 _ => self.literal_field(index, &mut reader, false)?,
             };
 
+            // The copy starts at the first change, with the fields before it.
             if edited.is_none() && !matches!(edit, Edit::Keep) {
-                edited.insert(Vec::with_capacity(block.len())).extend_from_slice(&block[..block.len() - field.len()]);
+                edited.insert(Vec::with_capacity(block.len())).extend_from_slice(&block[..block.len() - rest.len()]);
             }
             let Some(output) = &mut edited else { continue };
             match edit {
-                Edit::Keep => output.extend_from_slice(&field[..field.len() - reader.0.len()]),
+                Edit::Keep => output.extend_from_slice(&rest[..rest.len() - reader.0.len()]),
                 Edit::Remove => {}
                 Edit::Reindex(index) => {
                     put_integer(output, first & !prefix_mask, prefix_mask, index);

@@ -49,7 +49,7 @@ async fn a_stalled_node_refuses_the_stream_and_ends_the_connection_but_serves_op
         limits: ConnectionLimits::default(),
         connections_max: 100,
         always_evictable: false,
-        closes: true,
+        closes_socket: true,
         traffic: metrics.traffic(),
         connections: metrics.connections(),
     };

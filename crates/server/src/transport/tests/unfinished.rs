@@ -36,7 +36,7 @@ async fn start_budgeted() -> Running {
         limits: ConnectionLimits::default(),
         connections_max: 100,
         always_evictable: false,
-        closes: true,
+        closes_socket: true,
         traffic: metrics.traffic(),
         connections: metrics.connections(),
     };
