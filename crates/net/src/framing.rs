@@ -79,7 +79,7 @@ impl Framing {
             }
 
             // A message that lies within one chunk needs no copy.
-            if let Some(length) = self.length(&self.chunk)?
+            if let Some(length) = self.declared_length(&self.chunk)?
                 && self.chunk.len() >= PREFIX_BYTES + length
             {
                 let compressed = self.chunk.get_u8() == 1;
@@ -89,15 +89,15 @@ impl Framing {
         }
 
         while !self.chunk.is_empty() {
-            let wanted = match self.length(&self.partial)? {
+            let missing_bytes = match self.declared_length(&self.partial)? {
                 Some(length) => PREFIX_BYTES + length - self.partial.len(),
                 None => PREFIX_BYTES - self.partial.len(),
             };
-            let part = self.chunk.split_to(wanted.min(self.chunk.len()));
+            let part = self.chunk.split_to(missing_bytes.min(self.chunk.len()));
             hold(part.len())?;
             self.partial.extend_from_slice(&part);
 
-            if let Some(length) = self.length(&self.partial)?
+            if let Some(length) = self.declared_length(&self.partial)?
                 && self.partial.len() == PREFIX_BYTES + length
             {
                 let compressed = self.partial.get_u8() == 1;
@@ -109,7 +109,7 @@ impl Framing {
     }
 
     /// The length declared by the prefix at the start of `bytes`, or `None` if the prefix is incomplete.
-    fn length(&self, bytes: &[u8]) -> Result<Option<usize>, BadPrefix> {
+    fn declared_length(&self, bytes: &[u8]) -> Result<Option<usize>, BadPrefix> {
         let &[flag, a, b, c, d, ..] = bytes else { return Ok(None) };
         if flag > self.flag_max {
             return Err(BadPrefix::Flag(flag));

@@ -13,7 +13,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::version::{TLS12, TLS13};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -105,13 +106,14 @@ impl Material {
         let provider = provider();
         let authorities = Authorities::parse(&files.ca_cert, &contents.ca_cert)?;
         let mut ca_ends = vec![(files.ca_cert.clone(), authorities.earliest_expiry())];
-        let mut plain = None;
+        let mut plain_verifier = None;
         if let Some((path, pem)) = owner.plain_ca.as_deref().zip(contents.plain_ca.as_deref()) {
             let trusted = certificates(path, pem)?;
             ca_ends.push((path.to_owned(), earliest_expiry(path, &trusted)?));
-            plain = Some(Verifier::new(Trust::new(trusted).map_err(|e| TlsError::new(path, e))?));
+            plain_verifier = Some(Verifier::new(Trust::new(trusted).map_err(|e| TlsError::new(path, e))?));
         }
         ca_ends.dedup();
+
         let server_chain = certificates(&files.server_cert, &contents.server_cert)?;
         let client_chain = certificates(&files.client_cert, &contents.client_cert)?;
         let expiry = Expiry {
@@ -119,14 +121,14 @@ impl Material {
             client: earliest_expiry(&files.client_cert, &client_chain)?,
             ca: ca_ends.iter().map(|(_, end)| *end).min().unwrap_or(i64::MAX),
         };
-        let check = OwnCheck { authorities: &authorities, provider: &provider, owner };
-        check.own(&files.server_cert, &server_chain, Use::Server)?;
-        check.own(&files.client_cert, &client_chain, Use::Client)?;
+        let own_certificates = OwnCheck { authorities: &authorities, provider: &provider, owner };
+        own_certificates.check(&files.server_cert, &server_chain, Use::Server)?;
+        own_certificates.check(&files.client_cert, &client_chain, Use::Client)?;
 
         let peers = Admission { cluster_id: owner.cluster_id.clone(), roles: &[Role::Peer] };
         let roles = &[Role::Client, Role::Operator, Role::Peer];
         let clients = Admission { cluster_id: owner.cluster_id.clone(), roles };
-        let server = |admission, plain, versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[&[u8]]| {
+        let incoming_config = |admission, plain, versions: &[&'static SupportedProtocolVersion], alpn: &[&[u8]]| {
             let chain = chain_verifier(&authorities.roots, &provider).map_err(|e| TlsError::new(&files.ca_cert, e))?;
             let verifier = Arc::new(IncomingVerifier::new(chain, authorities.clone(), admission, plain));
             let mut config = ServerConfig::builder_with_provider(provider.clone())
@@ -141,11 +143,11 @@ impl Material {
             config.send_tls13_tickets = 0;
             Ok::<_, TlsError>(Arc::new(config))
         };
-        let from_peers = server(peers.clone(), None, &[&rustls::version::TLS13], &[b"h2"])?;
-        let from_clients =
-            server(clients, plain, &[&rustls::version::TLS13, &rustls::version::TLS12], &[b"h2", b"http/1.1"])?;
+        let from_peers = incoming_config(peers.clone(), None, &[&TLS13], &[b"h2"])?;
+        let from_clients = incoming_config(clients, plain_verifier, &[&TLS13, &TLS12], &[b"h2", b"http/1.1"])?;
+
         let mut to_peers = ClientConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&rustls::version::TLS13])
+            .with_protocol_versions(&[&TLS13])
             .map_err(|e| TlsError::new(&files.client_cert, e))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(OutgoingVerifier::new(authorities, &provider, peers)))
@@ -218,7 +220,7 @@ struct OwnCheck<'a> {
 }
 
 impl OwnCheck<'_> {
-    fn own(&self, path: &Path, chain: &[CertificateDer<'static>], used_as: Use) -> Result<(), TlsError> {
+    fn check(&self, path: &Path, chain: &[CertificateDer<'static>], used_as: Use) -> Result<(), TlsError> {
         let certificate = first(path, chain)?;
         let expected = Identity::peer(&self.owner.cluster_id, &self.owner.node_id);
         let found = identity_of(certificate).map_err(|e| TlsError::new(path, e))?;

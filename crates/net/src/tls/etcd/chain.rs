@@ -60,7 +60,7 @@ impl Trust {
         }
         let roots: Vec<_> = self.certificates.iter().filter_map(|root| parse(root).ok()).collect();
         let mut search = Search { roots: &roots, intermediates: &intermediates, usage, now, checks: 0, problem: None };
-        if search.completes(&mut vec![&parsed]) {
+        if search.extend_to_root(&mut vec![&parsed]) {
             return Ok(());
         }
         Err(search.problem.map_or(CertificateError::UnknownIssuer.into(), refused))
@@ -79,12 +79,13 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Whether `chain`, leaf first, can be continued to a trusted CA.
-    fn completes(&mut self, chain: &mut Vec<&'a X509Certificate<'a>>) -> bool {
+    /// Continues `chain`, leaf first, to a trusted CA. Returns false if no valid chain was found.
+    fn extend_to_root(&mut self, chain: &mut Vec<&'a X509Certificate<'a>>) -> bool {
         let Some(&child) = chain.last() else { return false };
         let roots = self.roots.iter().map(|root| (root, true));
         for (issuer, is_root) in roots.chain(self.intermediates.iter().map(|issuer| (issuer, false))) {
-            if issuer.subject().as_raw() != child.issuer().as_raw() || chain.iter().any(|c| is_same_holder(c, issuer)) {
+            let is_named_by_child = issuer.subject().as_raw() == child.issuer().as_raw();
+            if !is_named_by_child || chain.iter().any(|member| is_same_holder(member, issuer)) {
                 continue;
             }
 
@@ -99,7 +100,7 @@ impl<'a> Search<'a> {
             let checked = check_certificate(issuer, self.now).and(check_issuer(issuer, is_root, chain.len() - 1));
             chain.push(issuer);
             match checked.and_then(|()| if is_root { check_chain(chain, self.usage) } else { Ok(()) }) {
-                Ok(()) if is_root || self.completes(chain) => return true,
+                Ok(()) if is_root || self.extend_to_root(chain) => return true,
                 Ok(()) => {}
                 Err(problem) => self.problem = self.problem.take().or(Some(problem)),
             }

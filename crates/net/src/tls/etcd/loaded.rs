@@ -107,13 +107,14 @@ impl Loaded {
         let server_key = contents.server.parse()?;
         let outgoing = contents.outgoing.as_ref().unwrap_or(&contents.server);
         let outgoing_key = outgoing.parse()?;
-        let server_end = earliest_expiry(&config.server.cert, &server_key.cert)?;
+        let server_expiry = earliest_expiry(&config.server.cert, &server_key.cert)?;
         let mut expiry = Expiry {
-            server: server_end,
+            server: server_expiry,
             client: earliest_expiry(&outgoing.files.cert, &outgoing_key.cert)?,
-            ca: server_end,
+            ca: server_expiry,
         };
 
+        let needs_ca = config.crl.is_some() || config.allowed != Allowed::Any || config.identifies;
         let verifier = match config.trusted_ca.as_deref().zip(contents.trusted_ca.as_deref()) {
             Some((path, pem)) => {
                 let authorities = certificates(path, pem)?;
@@ -123,7 +124,7 @@ impl Loaded {
                 let trust = Trust::new(authorities).map_err(|e| TlsError::new(path, e))?;
                 Some(Arc::new(Verifier::new(trust).restricted(config.allowed.clone(), revoked)))
             }
-            None if config.crl.is_some() || config.allowed != Allowed::Any || config.identifies => {
+            None if needs_ca => {
                 let why = "the peer's certificate cannot be verified without a CA: set the trusted CA file";
                 return Err(TlsError::new(&config.server.cert, why));
             }
