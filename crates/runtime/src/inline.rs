@@ -38,7 +38,7 @@ pub fn scope<T>(work: impl FnOnce() -> T) -> T {
         fn drop(&mut self) {
             IN_SCOPE.set(false);
             while let Some(task) = WOKEN.with_borrow_mut(VecDeque::pop_front) {
-                task.home.wake();
+                task.tokio_waker.wake();
             }
         }
     }
@@ -76,12 +76,12 @@ pub async fn task<T: Send + 'static>(future: impl Future<Output = T> + Send + 's
     let owner = Owner(Arc::new(Task {
         future: Mutex::new(Some(future.boxed())),
         polls_due: AtomicUsize::new(0),
-        home: AtomicWaker::new(),
+        tokio_waker: AtomicWaker::new(),
         runtime: Handle::current(),
     }));
 
     poll_fn(|cx| {
-        owner.0.home.register(cx.waker());
+        owner.0.tokio_waker.register(cx.waker());
         scope(|| owner.0.wake_by_ref());
         output.poll_unpin(cx)
     })
@@ -93,7 +93,7 @@ struct Task {
     /// Above 0 during a poll. Other threads then add to it instead of waiting.
     polls_due: AtomicUsize,
     /// The Tokio task that owns this one.
-    home: AtomicWaker,
+    tokio_waker: AtomicWaker,
     runtime: Handle,
 }
 
@@ -116,7 +116,7 @@ impl Task {
 impl Wake for Task {
     fn wake(self: Arc<Self>) {
         if !IN_SCOPE.get() {
-            return self.home.wake();
+            return self.tokio_waker.wake();
         }
         WOKEN.with_borrow_mut(|woken| {
             if !woken.iter().any(|task| Arc::ptr_eq(task, &self)) {
@@ -138,7 +138,7 @@ pub async fn repolling<T>(future: impl Future<Output = T>) -> T {
     let waker = Waker::from(state.clone());
     poll_fn(|cx| {
         // Without a registered waker, a wake only sets the flag.
-        state.home.take();
+        state.tokio_waker.take();
         for _ in 0..REPOLLS_MAX {
             state.woken.swap(false, Ordering::AcqRel);
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -150,9 +150,9 @@ pub async fn repolling<T>(future: impl Future<Output = T>) -> T {
         }
 
         // Check the flag after registering, so that no wake is lost.
-        state.home.register(cx.waker());
+        state.tokio_waker.register(cx.waker());
         if state.woken.load(Ordering::Acquire) {
-            state.home.wake();
+            state.tokio_waker.wake();
         }
         Poll::Pending
     })
@@ -162,13 +162,13 @@ pub async fn repolling<T>(future: impl Future<Output = T>) -> T {
 #[derive(Default)]
 struct Repolled {
     woken: AtomicBool,
-    home: AtomicWaker,
+    tokio_waker: AtomicWaker,
 }
 
 impl Wake for Repolled {
     fn wake(self: Arc<Self>) {
         self.woken.swap(true, Ordering::AcqRel);
-        self.home.wake();
+        self.tokio_waker.wake();
     }
 }
 

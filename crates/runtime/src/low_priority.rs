@@ -92,28 +92,27 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
 
     let _slot = (!activity::is_idle()).then(|| SLOTS.take());
     // The work may have become urgent while it waited for a slot.
-    let lowered = !STARVATION.lock().is_starved() && URGENT.load(Ordering::Relaxed) == 0;
+    let lowers_priority = !STARVATION.lock().is_starved() && URGENT.load(Ordering::Relaxed) == 0;
 
     let begun = Instant::now();
-    let ended = scope(|scope| {
-        let work = || {
+    let joined = scope(|scope| {
+        let timed_work = || {
             SLEEP_TIME.set(Some(SLEEP));
-            if lowered {
+            if lowers_priority {
                 IDLE_SINCE.set(Some(Instant::now()));
                 set_idle_priority();
             }
             (work(), total_cpu_time())
         };
-        Ok::<_, io::Error>(
-            std::thread::Builder::new().name("netsy-aside".to_string()).spawn_scoped(scope, work)?.join(),
-        )
+        let thread = std::thread::Builder::new().name("netsy-aside".to_string()).spawn_scoped(scope, timed_work)?;
+        Ok::<_, io::Error>(thread.join())
     })?;
-    let (done, cpu_time) = ended.unwrap_or_else(|panic| resume_unwind(panic));
+    let (output, cpu_time) = joined.unwrap_or_else(|panic| resume_unwind(panic));
 
-    if lowered {
+    if lowers_priority {
         STARVATION.lock().add(begun.elapsed(), cpu_time);
     }
-    Ok(done)
+    Ok(output)
 }
 
 /// Async version of [`at_low_priority`], which lends `on` to the work and returns it. Falls back to normal priority if
