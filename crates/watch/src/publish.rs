@@ -34,48 +34,49 @@ impl State {
         let committed = Arc::new(committed);
         self.recent.push(committed.clone());
 
-        self.next_mark += 1;
-        let mark = self.next_mark;
-        let Self { matcher, watchers, streams, touched, events_total, .. } = self;
-        let mut shared: Option<Arc<RevisionEvents>> = None;
+        self.publish_count += 1;
+        let this_publish = self.publish_count;
+        let Self { matcher, watchers, streams, pending_streams, events_total, .. } = self;
+        let mut shared_events: Option<Arc<RevisionEvents>> = None;
 
-        for (place, event) in committed.events.iter().enumerate() {
-            let place = place as u32;
+        for (event_index, event) in (0..).zip(&committed.events) {
             matcher.for_each_match(&event.kv.key, |at| {
                 let Some(watcher) = watchers.get_mut(at as usize).and_then(Option::as_mut) else { return };
-                if revision < watcher.first || !watcher.wanted.kind(event.kind) {
+                if revision < watcher.first || !watcher.wanted.includes(event.kind) {
                     return;
                 }
                 let Some(stream) = streams.get_mut(watcher.stream as usize).and_then(Option::as_mut) else { return };
                 *events_total += 1;
 
-                let last = stream.pending.last_mut().filter(|p| p.events.revision() == revision);
-                if watcher.mark == mark {
-                    if let Some(pending) = last {
-                        pending.deliveries.as_mut_slice()[watcher.mark_at as usize].selection.push(place);
+                // A stream gets one `Pending` for each revision, with one delivery for each of its watchers.
+                let of_revision = stream.pending.last_mut().filter(|p| p.events.revision() == revision);
+                if watcher.last_publish == this_publish {
+                    if let Some(pending) = of_revision {
+                        pending.deliveries.as_mut_slice()[watcher.delivery_index as usize].selection.push(event_index);
                     }
                     return;
                 }
 
-                watcher.mark = mark;
+                watcher.last_publish = this_publish;
                 watcher.idle = false;
                 let delivery = Delivery {
                     watch_id: watcher.id,
                     prev_kv: watcher.prev_kv,
                     fragment: watcher.fragment,
-                    selection: Selection::one(place),
+                    selection: Selection::one(event_index),
                 };
 
-                match last {
+                match of_revision {
                     Some(pending) => {
-                        watcher.mark_at = pending.deliveries.as_slice().len() as u32;
+                        watcher.delivery_index = pending.deliveries.as_slice().len() as u32;
                         pending.deliveries.push(delivery);
                     }
                     None => {
-                        watcher.mark_at = 0;
-                        let events = shared.get_or_insert_with(|| Arc::new(RevisionEvents::new(committed.clone())));
+                        watcher.delivery_index = 0;
+                        let events =
+                            shared_events.get_or_insert_with(|| Arc::new(RevisionEvents::new(committed.clone())));
                         if stream.pending.is_empty() {
-                            touched.push(watcher.stream);
+                            pending_streams.push(watcher.stream);
                         }
                         stream.pending.push(Pending { events: events.clone(), deliveries: Deliveries::One(delivery) });
                     }
@@ -86,36 +87,37 @@ impl State {
 
     /// Appends the pending deliveries to the streams' queues. Watchers whose events do not fit become unsynced.
     pub(super) fn flush(&mut self, wakers: &mut Vec<Waker>) {
-        let mut touched = std::mem::take(&mut self.touched);
-        let mut behind: Vec<(u32, Revision)> = Vec::new();
-        for &slot in &touched {
+        let mut pending_streams = std::mem::take(&mut self.pending_streams);
+        let mut overflowed: Vec<(u32, Revision)> = Vec::new();
+        for &slot in &pending_streams {
             let Some(stream) = self.streams.get_mut(slot as usize).and_then(Option::as_mut) else { continue };
             let mut queue = stream.queue.append();
-            let mut full = false;
+            let mut is_full = false;
             for pending in stream.pending.drain(..) {
                 let revision = pending.events.revision();
                 let event_bytes = pending.events.bytes();
                 let item = WatchItem::Live { events: pending.events, deliveries: pending.deliveries };
-                full = full || !queue.fits(item.overhead_bytes() + event_bytes);
-                if !full {
+                is_full = is_full || !queue.fits(item.overhead_bytes() + event_bytes);
+                if !is_full {
                     queue.push(item, event_bytes);
                 } else if let WatchItem::Live { deliveries, .. } = item {
                     let ids = deliveries.as_slice().iter().map(|d| d.watch_id);
-                    behind.extend(ids.filter_map(|id| stream.ids.get(&id)).map(|&at| (at, revision)));
+                    overflowed.extend(ids.filter_map(|id| stream.ids.get(&id)).map(|&at| (at, revision)));
                 }
             }
             wakers.extend(queue.waker());
         }
 
-        // W3. Each watcher's revisions are ascending, so only its first one counts.
-        for (at, revision) in behind {
+        // W3: a watcher resumes at the first revision that did not fit. Its revisions are ascending, so the later ones find
+        // it unsynced.
+        for (at, revision) in overflowed {
             if self.is_synced(at) {
                 self.park(at, revision);
             }
         }
 
-        touched.clear();
-        self.touched = touched;
+        pending_streams.clear();
+        self.pending_streams = pending_streams;
     }
 
     /// Skips the unpublished revisions through `to`. Watchers that want them become unsynced (W3).
@@ -129,7 +131,7 @@ impl State {
             let Some(watcher) = &self.watchers[at as usize] else { continue };
             let next = watcher.first.max(from);
             if watcher.phase == Phase::Synced && next <= to {
-                self.wait(at, next, None);
+                self.wait_for_replay(at, next, None);
             }
         }
     }

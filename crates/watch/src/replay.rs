@@ -64,14 +64,24 @@ struct Matched {
 /// Most revisions match one target, and replay's cost is mostly allocations.
 type Hits = SmallVec<(u32, Selection), 1>;
 
-/// What a round found for its targets.
-struct Found {
+/// One watcher's events, by ascending revision.
+type Parts = Vec<(Arc<RevisionEvents>, Selection)>;
+
+/// An event whose previous key-value must be read.
+struct PreviousLookup {
+    matched_index: usize,
+    event_index: usize,
+    key_at_revision: (Bytes, Revision),
+}
+
+/// What a round has read for its targets.
+struct Batch {
     /// Targets that resume below this revision are canceled.
     compacted: Revision,
     /// The last revision that was scanned.
     through: Revision,
     /// The matching events of each target.
-    parts: Vec<Vec<(Arc<RevisionEvents>, Selection)>>,
+    parts: Vec<Parts>,
 }
 
 impl Shared {
@@ -111,8 +121,8 @@ impl Shared {
             (targets, source)
         };
 
-        match self.find(&targets, source) {
-            Ok(found) => self.deliver(&targets, found),
+        match self.read_batch(&targets, source) {
+            Ok(batch) => self.deliver(&targets, batch),
             Err(error) => {
                 tracing::error!(
                     event = "watch_history_unreadable",
@@ -127,28 +137,29 @@ impl Shared {
     }
 
     /// Reads history and matches it against the targets. Runs without the hub's lock.
-    fn find(&self, targets: &[Target], source: Source) -> Result<Found, HistoryError> {
+    fn read_batch(&self, targets: &[Target], source: Source) -> Result<Batch, HistoryError> {
         let from = targets[0].next;
-        let nothing =
-            |compacted| Found { compacted, through: Revision(from.0 - 1), parts: vec![Vec::new(); targets.len()] };
+        let empty_batch =
+            |compacted| Batch { compacted, through: Revision(from.0 - 1), parts: vec![Vec::new(); targets.len()] };
 
-        let (revisions, mut through, from_database) = match source {
+        let from_database = matches!(source, Source::Database { .. });
+        let (revisions, mut through) = match source {
             Source::Recent(revisions) => {
                 let through = revisions.last().map_or(Revision(from.0 - 1), |last| last.revision);
-                (revisions, through, false)
+                (revisions, through)
             }
             Source::Database { until } => {
                 let compacted = self.history.compact_revision();
                 if from < compacted || !self.history.is_whole() {
-                    return Ok(nothing(compacted));
+                    return Ok(empty_batch(compacted));
                 }
                 let ranges: BTreeSet<&KeyRange> = targets.iter().map(|target| &*target.wanted.range).collect();
                 let ranges: Vec<KeyRange> = ranges.into_iter().cloned().collect();
                 match self.history.read(from, until, &ranges, self.options.replay_batch_bytes_max) {
-                    Ok(batch) => (batch.revisions.into_iter().map(Arc::new).collect(), batch.through, true),
+                    Ok(read) => (read.revisions.into_iter().map(Arc::new).collect(), read.through),
                     // A concurrent compaction or a snapshot removed the rows, which is not a failure.
                     Err(_) if !self.history.is_whole() || from < self.history.compact_revision() => {
-                        return Ok(nothing(self.history.compact_revision()));
+                        return Ok(empty_batch(self.history.compact_revision()));
                     }
                     Err(error) => return Err(error),
                 }
@@ -163,7 +174,7 @@ impl Shared {
         // W6: check only after reading the rows and previous values. Read the compact revision last, because a snapshot
         // updates it before `is_whole` becomes true.
         if from_database && !self.history.is_whole() {
-            return Ok(nothing(self.history.compact_revision()));
+            return Ok(empty_batch(self.history.compact_revision()));
         }
         let compacted = self.history.compact_revision();
 
@@ -174,7 +185,7 @@ impl Shared {
                 parts[target as usize].push((events.clone(), selection));
             }
         }
-        Ok(Found { compacted, through, parts })
+        Ok(Batch { compacted, through, parts })
     }
 
     /// Adds the previous key-values that targets requested. Lowers `through` if they exceed the round's byte limit.
@@ -185,26 +196,27 @@ impl Shared {
         through: &mut Revision,
     ) -> Result<(), HistoryError> {
         let compacted = self.history.compact_revision();
-        let mut wanted: Vec<(usize, usize, (Bytes, Revision))> = Vec::new();
-        for (at, Matched { committed, hits }) in matched.iter().enumerate() {
+        let mut lookups: Vec<PreviousLookup> = Vec::new();
+        for (matched_index, Matched { committed, hits }) in matched.iter().enumerate() {
             let before = Revision(committed.revision.0 - 1);
             if before < compacted {
                 continue;
             }
 
-            let mut places: Vec<u32> = hits
+            let mut event_indexes: Vec<u32> = hits
                 .iter()
                 .filter(|(target, _)| targets[*target as usize].prev_kv)
                 .flat_map(|(_, selection)| selection.indexes())
                 .collect();
-            places.sort_unstable();
-            places.dedup();
+            event_indexes.sort_unstable();
+            event_indexes.dedup();
 
-            for place in places {
-                let event = &committed.events[place as usize];
-                let first_of_life = event.kind == EventKind::Put && event.kv.create_revision == committed.revision;
-                if !first_of_life {
-                    wanted.push((at, place as usize, (event.kv.key.clone(), before)));
+            for event_index in event_indexes.into_iter().map(|index| index as usize) {
+                let event = &committed.events[event_index];
+                let creates_key = event.kind == EventKind::Put && event.kv.create_revision == committed.revision;
+                if !creates_key {
+                    let key_at_revision = (event.kv.key.clone(), before);
+                    lookups.push(PreviousLookup { matched_index, event_index, key_at_revision });
                 }
             }
         }
@@ -212,29 +224,28 @@ impl Shared {
         let bytes_max = PREVIOUS_BATCHES_MAX * self.options.replay_batch_bytes_max;
         let mut bytes = 0;
         let mut done = 0;
-        while done < wanted.len() {
-            let some = &wanted[done..wanted.len().min(done + self.options.replay_previous_max.max(1))];
-            let keys: Vec<(Bytes, Revision)> = some.iter().map(|(_, _, key)| key.clone()).collect();
+        while done < lookups.len() {
+            let chunk = &lookups[done..lookups.len().min(done + self.options.replay_previous_max.max(1))];
+            let keys: Vec<(Bytes, Revision)> = chunk.iter().map(|lookup| lookup.key_at_revision.clone()).collect();
             let previous = self.history.previous(&keys)?;
             if previous.len() != keys.len() {
                 return Err(HistoryError(format!("read {} previous values, expected {}", previous.len(), keys.len())));
             }
 
-            for ((at, place, _), prev) in some.iter().zip(previous) {
+            for (lookup, prev) in chunk.iter().zip(previous) {
+                bytes += prev.as_ref().map_or(0, super::events::memory_bytes);
                 // The `Arc` is not shared yet, so this does not copy.
-                let committed = Arc::make_mut(&mut matched[*at].committed);
-                committed.events[*place].prev = prev;
-                bytes += committed.events[*place].prev.as_ref().map_or(0, super::events::memory_bytes);
+                Arc::make_mut(&mut matched[lookup.matched_index].committed).events[lookup.event_index].prev = prev;
             }
-            done += some.len();
+            done += chunk.len();
 
-            // All revisions before that of the next wanted key are complete.
+            // All revisions before that of the next lookup are complete.
             if bytes > bytes_max
-                && let Some((at, _, _)) = wanted.get(done)
-                && *at > 0
+                && let Some(unread) = lookups.get(done)
+                && unread.matched_index > 0
             {
-                *through = Revision(matched[*at].committed.revision.0 - 1);
-                matched.truncate(*at);
+                *through = Revision(matched[unread.matched_index].committed.revision.0 - 1);
+                matched.truncate(unread.matched_index);
                 return Ok(());
             }
         }
@@ -243,11 +254,11 @@ impl Shared {
     }
 
     /// Takes the hub's lock, queues the events that were found, and advances each target.
-    fn deliver(&self, targets: &[Target], mut found: Found) -> Round {
+    fn deliver(&self, targets: &[Target], mut batch: Batch) -> Round {
         let mut wakers: Vec<Waker> = Vec::new();
         let mut state = self.state.lock();
-        let mut joining =
-            Joining { budget: self.options.join_events_max, prepared: HashMap::new(), large: &self.large };
+        let mut catch_up =
+            CatchUp { budget: self.options.join_events_max, prepared: HashMap::new(), large: &self.large };
         let mut worked = false;
         let mut served = Vec::new();
 
@@ -256,28 +267,29 @@ impl Shared {
         order.sort_by_key(|&i| targets[i].stream);
         for i in order {
             let target = &targets[i];
-            let still = state.watchers[target.at as usize].as_ref();
-            if !still.is_some_and(|w| w.uid == target.uid && matches!(w.phase, Phase::Reading { .. })) {
+            // The watcher may have been removed during the read, and its slot reused.
+            let watcher = state.watchers[target.at as usize].as_ref();
+            if !watcher.is_some_and(|w| w.uid == target.uid && matches!(w.phase, Phase::Reading { .. })) {
                 continue;
             }
 
-            if target.next < found.compacted {
-                state.cancel_compacted(target.at, found.compacted);
+            if target.next < batch.compacted {
+                state.cancel_compacted(target.at, batch.compacted);
                 wakers.extend(state.stream(target.stream).and_then(|s| s.queue.append().waker()));
                 worked = true;
                 continue;
             }
 
-            if target.next > found.through {
+            if target.next > batch.through {
                 // The batch did not reach this target. Only the first target loses its place in line.
                 let turn = if i == 0 { None } else { Some(target.turn) };
-                state.wait(target.at, target.next, turn);
+                state.wait_for_replay(target.at, target.next, turn);
                 continue;
             }
 
             worked = true;
-            let parts = std::mem::take(&mut found.parts[i]);
-            if !append(&mut state, target.at, parts, &mut wakers) {
+            let parts = std::mem::take(&mut batch.parts[i]);
+            if !try_append(&mut state, target.at, parts, &mut wakers) {
                 state.park(target.at, target.next);
                 continue;
             }
@@ -286,7 +298,7 @@ impl Shared {
 
         // Only now is it known which queues are full. The watchers of a stream then all wait or all park, and share the next batch.
         for at in served {
-            joining.advance(&mut state, at, found.through.next(), &mut wakers);
+            catch_up.advance(&mut state, at, batch.through.next(), &mut wakers);
         }
 
         drop(state);
@@ -318,11 +330,8 @@ fn take_targets(state: &mut State, max: usize) -> Vec<Target> {
     for at in group {
         let Some(w) = &state.watchers[at as usize] else { continue };
         let Watcher { phase: Phase::Reading { next, turn }, .. } = *w else { continue };
-        let uid = w.uid;
-        let stream = w.stream;
         let wanted = w.wanted.clone();
-        let prev_kv = w.prev_kv;
-        targets.push(Target { at, uid, stream, next, turn, wanted, prev_kv });
+        targets.push(Target { at, uid: w.uid, stream: w.stream, next, turn, wanted, prev_kv: w.prev_kv });
     }
     targets
 }
@@ -369,7 +378,7 @@ fn find_matches(
         for (event_index, event) in (0..).zip(&committed.events) {
             matcher.for_each_match(&event.kv.key, |target_index| {
                 let target = &targets[target_index as usize];
-                if revision < target.next || !target.wanted.kind(event.kind) {
+                if revision < target.next || !target.wanted.includes(event.kind) {
                     return;
                 }
 
@@ -399,7 +408,7 @@ fn find_matches(
 }
 
 /// Appends replayed events to a watcher's stream. Returns false if the queue is full.
-fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection)>, wakers: &mut Vec<Waker>) -> bool {
+fn try_append(state: &mut State, at: u32, parts: Parts, wakers: &mut Vec<Waker>) -> bool {
     if parts.is_empty() {
         return true;
     }
@@ -449,43 +458,44 @@ fn selected_bytes(parts: &[(Arc<RevisionEvents>, Selection)], with_prev: bool) -
 }
 
 /// Advances targets from the end of a round's batch to the published revision, within a work budget.
-struct Joining<'a> {
+struct CatchUp<'a> {
     budget: usize,
     /// Recent events prepared in this round, shared between streams.
     prepared: HashMap<Revision, Arc<RevisionEvents>>,
     large: &'a LargeRevisions,
 }
 
-impl Joining<'_> {
+impl CatchUp<'_> {
     /// W4: syncs a watcher that has all events below `next`, or schedules it for another round.
     fn advance(&mut self, state: &mut State, at: u32, next: Revision, wakers: &mut Vec<Waker>) {
         if next > state.published {
             return state.set_phase(at, Phase::Synced);
         }
-        let Some(parts) = self.rest(state, at, next) else { return state.wait_for_space(at, next) };
-        if append(state, at, parts, wakers) {
+        let Some(parts) = self.recent_parts(state, at, next) else { return state.wait_for_space(at, next) };
+        if try_append(state, at, parts, wakers) {
             state.set_phase(at, Phase::Synced);
         } else {
             state.park(at, next);
         }
     }
 
-    fn rest(&mut self, state: &State, at: u32, next: Revision) -> Option<Vec<(Arc<RevisionEvents>, Selection)>> {
+    /// The watcher's events at `from` and later. `None` if the recent events lack some of them, or they exceed the budget.
+    fn recent_parts(&mut self, state: &State, at: u32, from: Revision) -> Option<Parts> {
         let watcher = state.watchers[at as usize].as_ref()?;
-        if !state.recent.covers(next) {
+        if !state.recent.covers(from) {
             return None;
         }
 
         let mut parts = Vec::new();
-        for committed in state.recent.from(next) {
+        for committed in state.recent.from(from) {
             self.budget = self.budget.checked_sub(committed.events.len())?;
 
             let mut selection: Option<Selection> = None;
-            for (place, event) in committed.events.iter().enumerate() {
-                if watcher.wanted.kind(event.kind) && watcher.wanted.range.contains(&event.kv.key) {
+            for (event_index, event) in (0..).zip(&committed.events) {
+                if watcher.wanted.includes(event.kind) && watcher.wanted.range.contains(&event.kv.key) {
                     match &mut selection {
-                        Some(selection) => selection.push(place as u32),
-                        None => selection = Some(Selection::one(place as u32)),
+                        Some(selection) => selection.push(event_index),
+                        None => selection = Some(Selection::one(event_index)),
                     }
                 }
             }

@@ -53,12 +53,12 @@ impl Resolver {
 impl Shared {
     /// Reads the values for one batch of waiting events. Returns false if none were waiting.
     pub(super) fn resolve_round(&self) -> bool {
-        let some = self.resolver.take();
-        let counts = some.iter().map(|events| events.stored().count());
-        let at: Vec<Position> = some.iter().flat_map(|events| events.stored()).collect();
-        let read = match self.history.values(&at) {
-            Ok(values) if values.len() != at.len() => {
-                Err(HistoryError(format!("read {} values, expected {}", values.len(), at.len())))
+        let batch = self.resolver.take();
+        let value_counts = batch.iter().map(|events| events.stored().count());
+        let positions: Vec<Position> = batch.iter().flat_map(|events| events.stored()).collect();
+        let read = match self.history.values(&positions) {
+            Ok(values) if values.len() != positions.len() => {
+                Err(HistoryError(format!("read {} values, expected {}", values.len(), positions.len())))
             }
             other => other,
         };
@@ -72,7 +72,7 @@ impl Shared {
         }
 
         let mut read = read.map(|values| values.into_iter());
-        for (events, count) in some.iter().zip(counts) {
+        for (events, count) in batch.iter().zip(value_counts) {
             let values = match &mut read {
                 Ok(values) => Ok(values.by_ref().take(count).collect()),
                 Err(error) => Err(error.clone()),
@@ -80,7 +80,7 @@ impl Shared {
             events.resolve(values);
         }
 
-        !some.is_empty()
+        !batch.is_empty()
     }
 
     pub(super) async fn run_resolver(self: Arc<Self>) {

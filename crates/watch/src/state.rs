@@ -45,6 +45,10 @@ impl Phase {
             Self::Synced | Self::Dead => None,
         }
     }
+
+    fn is_unsynced(self) -> bool {
+        self.next().is_some()
+    }
 }
 
 /// A watcher's key range and event filters.
@@ -56,7 +60,7 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    pub(super) fn kind(&self, kind: EventKind) -> bool {
+    pub(super) fn includes(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -85,8 +89,8 @@ pub(super) struct Watcher {
     /// Set while the watcher is synced.
     match_id: Option<MatchId>,
     /// The last publish that matched this watcher, and the index of its delivery.
-    pub(super) mark: u64,
-    pub(super) mark_at: u32,
+    pub(super) last_publish: u64,
+    pub(super) delivery_index: u32,
 }
 
 impl Watcher {
@@ -120,6 +124,20 @@ pub(super) struct Stream {
     pub(super) tick_at: Option<Instant>,
 }
 
+impl Stream {
+    /// The `requested` watch id, or an unused one if that is 0.
+    fn assign_id(&mut self, requested: i64) -> Result<i64, CreateError> {
+        if requested != 0 {
+            return if self.ids.contains_key(&requested) { Err(CreateError::DuplicateId) } else { Ok(requested) };
+        }
+        while self.ids.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        Ok(self.next_id - 1)
+    }
+}
+
 /// Everything behind the hub's lock.
 pub(super) struct State {
     pub(super) published: Revision,
@@ -137,9 +155,9 @@ pub(super) struct State {
     pub(super) ticks: Ticks,
     next_uid: u64,
     next_turn: u64,
-    pub(super) next_mark: u64,
+    pub(super) publish_count: u64,
     /// Streams with pending deliveries.
-    pub(super) touched: Vec<u32>,
+    pub(super) pending_streams: Vec<u32>,
     pub(super) watcher_count: usize,
     pub(super) unsynced_count: usize,
     pub(super) events_total: u64,
@@ -164,8 +182,8 @@ impl State {
             ticks: Ticks::new(options.progress_notify_interval),
             next_uid: 1,
             next_turn: 0,
-            next_mark: 1,
-            touched: Vec::new(),
+            publish_count: 1,
+            pending_streams: Vec::new(),
             watcher_count: 0,
             unsynced_count: 0,
             events_total: 0,
@@ -255,9 +273,10 @@ impl State {
         let created = self.try_create(slot, new, current, now);
 
         let start = Revision(new.start_revision);
+        let has_start = start.0 > 0;
         let next = start.max(FIRST_CHANGE);
-        // W7
-        let revision = if start.0 > 0 { current.min(Revision(next.0 - 1)) } else { current };
+        // W7: the client must be able to resume after the response's revision, so it lies before the first event.
+        let revision = if has_start { current.min(Revision(next.0 - 1)) } else { current };
         let Some(stream) = self.stream(slot) else { return false };
         let at = match created {
             Ok(at) => at,
@@ -270,22 +289,23 @@ impl State {
         if let Some(stream) = self.stream(slot) {
             stream.queue.append().push(WatchItem::Created { watch_id, revision }, 0);
         }
-        if start.0 > 0 && start < compacted {
+        if has_start && start < compacted {
             self.cancel_compacted(at, compacted);
             return false;
         }
-        if start.0 > 0 && next <= self.published {
+        if has_start && next <= self.published {
             if let Some(watcher) = self.watchers[at as usize].as_mut() {
                 watcher.first_replay = on_end.map(|on_end| (on_end, 0));
             }
-            self.wait(at, next, None);
+            self.wait_for_replay(at, next, None);
             return true;
         }
         self.set_phase(at, Phase::Synced);
         false
     }
 
-    fn try_create(&mut self, slot: u32, new: &NewWatch, revision: Revision, now: Instant) -> Result<u32, CreateError> {
+    /// Adds a watcher in phase `Dead`, and returns its slot. The caller sets its first phase.
+    fn try_create(&mut self, slot: u32, new: &NewWatch, current: Revision, now: Instant) -> Result<u32, CreateError> {
         if new.start_revision < 0 {
             return Err(CreateError::StartNegative);
         }
@@ -296,24 +316,13 @@ impl State {
             return Err(CreateError::DuplicateId);
         };
 
-        let id = if new.watch_id == 0 {
-            while stream.ids.contains_key(&stream.next_id) {
-                stream.next_id += 1;
-            }
-            stream.next_id += 1;
-            stream.next_id - 1
-        } else if stream.ids.contains_key(&new.watch_id) {
-            return Err(CreateError::DuplicateId);
-        } else {
-            new.watch_id
-        };
-
+        let id = stream.assign_id(new.watch_id)?;
         if new.progress_notify && stream.tick_at.is_none() {
             stream.tick_at = Some(self.ticks.add(slot, stream.uid, now));
         }
 
         let (first, progress_from) = match new.start_revision {
-            0 => (revision.next(), revision),
+            0 => (current.next(), current),
             start => (Revision(start), Revision(start)),
         };
         let watcher = Watcher {
@@ -330,8 +339,8 @@ impl State {
             phase: Phase::Dead,
             first_replay: None,
             match_id: None,
-            mark: 0,
-            mark_at: 0,
+            last_publish: 0,
+            delivery_index: 0,
         };
 
         let at = match self.free_watchers.pop() {
@@ -404,18 +413,18 @@ impl State {
             Phase::Reading { .. } | Phase::Parked { .. } | Phase::Dead => {}
         }
 
-        if new.next().is_none()
+        if matches!(new, Phase::Synced | Phase::Dead)
             && let Some((on_end, bytes)) = watcher.first_replay.take()
         {
             on_end(ReplayEnd { caught_up: new == Phase::Synced, bytes });
         }
 
-        self.unsynced_count += usize::from(new.next().is_some());
-        self.unsynced_count -= usize::from(old.next().is_some());
+        self.unsynced_count += usize::from(new.is_unsynced());
+        self.unsynced_count -= usize::from(old.is_unsynced());
     }
 
     /// Queues an unsynced watcher for replay. With `turn`, it keeps its place after a round that did not serve it.
-    pub(super) fn wait(&mut self, at: u32, next: Revision, turn: Option<u64>) {
+    pub(super) fn wait_for_replay(&mut self, at: u32, next: Revision, turn: Option<u64>) {
         let turn = turn.unwrap_or_else(|| {
             self.next_turn += 1;
             self.next_turn
@@ -430,7 +439,7 @@ impl State {
         if stream.is_some_and(|stream| stream.queue.append().is_over_half_full()) {
             self.park(at, next);
         } else {
-            self.wait(at, next, None);
+            self.wait_for_replay(at, next, None);
         }
     }
 
@@ -448,7 +457,7 @@ impl State {
         if parks {
             self.set_phase(at, Phase::Parked { next, since: Instant::now() })
         } else {
-            self.wait(at, next, None)
+            self.wait_for_replay(at, next, None)
         }
     }
 
@@ -474,7 +483,7 @@ impl State {
         for (at, uid) in parked {
             match &self.watchers[at as usize] {
                 Some(Watcher { phase: Phase::Parked { next, .. }, uid: same, .. }) if *same == uid => {
-                    self.wait(at, *next, None);
+                    self.wait_for_replay(at, *next, None);
                     any = true;
                 }
                 _ => {}

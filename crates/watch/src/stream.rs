@@ -169,7 +169,8 @@ impl StreamQueue {
 struct Taken {
     poll: Poll<Result<(), StreamEnd>>,
     unpark: bool,
-    request: Vec<Arc<RevisionEvents>>,
+    /// Events at the head of the queue whose evicted values must be read.
+    to_resolve: Vec<Arc<RevisionEvents>>,
 }
 
 /// One client's watch stream. Dropping it removes its watchers.
@@ -226,7 +227,7 @@ impl WatchStream {
         if taken.unpark {
             self.shared.unpark(self.slot);
         }
-        for events in taken.request {
+        for events in taken.to_resolve {
             self.shared.resolve_later(events, &self.queue);
         }
         taken.poll
@@ -234,7 +235,7 @@ impl WatchStream {
 
     fn take(&self, cx: &mut Context<'_>, into: &mut VecDeque<WatchItem>, bytes_max: usize) -> Taken {
         let mut queue = self.queue.queue.lock();
-        let mut taken = Taken { poll: Poll::Pending, unpark: false, request: Vec::new() };
+        let mut taken = Taken { poll: Poll::Pending, unpark: false, to_resolve: Vec::new() };
         if let Some(end) = &queue.end {
             taken.poll = Poll::Ready(Err(end.clone()));
             return taken;
@@ -249,7 +250,7 @@ impl WatchStream {
                 if let Some(front) = queue.items.front_mut()
                     && !std::mem::replace(&mut front.values_requested, true)
                 {
-                    taken.request = unready;
+                    taken.to_resolve = unready;
                 }
                 break;
             };
