@@ -9,7 +9,7 @@ mod rules;
 
 use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::fetched::Fetched;
-use crate::cluster::guard::{ClaimState, Mismatch, position};
+use crate::cluster::guard::{ClaimState, KnownBucket, Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::member_list::MemberList;
 use crate::cluster::registrations::{self, Claim};
@@ -88,28 +88,14 @@ impl Refiller {
         node.driver.found_claim(fetched.as_ref().ok().and_then(moves::claim_of));
         let fetched = fetched?;
         bucket.accept(&fetched)?;
-        let mut mismatch = store.guard.judge(expected, &fetched);
-
-        // A bucket without a manifest may belong to a new cluster, which writes its identity first.
-        if matches!(mismatch, Some(Mismatch::Emptied | Mismatch::Corrupt))
-            && let Some(bucket_identity) = bucket.read_identity().await?
-            && Some(bucket_identity) != store.cluster_uid()
-        {
-            mismatch = Some(Mismatch::Unrelated(bucket_identity));
-        }
-
-        // A bucket that the cluster has left stays as it is, whatever it loses.
-        if mismatch.as_ref().is_some_and(Mismatch::is_loss)
-            && let Some(destination) = moves::left_for(store)
-        {
-            mismatch = Some(Mismatch::left_for(&destination));
-        }
+        let mismatch = self.find_mismatch(expected, &bucket, &fetched).await?;
 
         let mut repaired = Ok(());
         let previous_mismatch = std::mem::replace(reported, mismatch.clone());
         if let Some(mismatch) = &mismatch {
             self.stop_using_bucket(mismatch, previous_mismatch.as_ref());
-            if !self.resolve(mismatch, &bucket, &fetched).await? {
+            let is_refilled = self.resolve(mismatch, &bucket, &fetched).await?;
+            if !is_refilled {
                 return Ok(());
             }
         } else if let Some((manifest, _)) = fetched.decoded()?
@@ -140,7 +126,34 @@ impl Refiller {
         Ok(repaired?)
     }
 
-    /// Does what this node can about `mismatch`. Returns whether the bucket is usable again.
+    /// How the manifest that was `fetched` from `bucket` contradicts what this node `expected`, or the cluster's moves.
+    async fn find_mismatch(
+        &self,
+        expected: Option<KnownBucket>,
+        bucket: &ManifestStore,
+        fetched: &Fetched<ClusterManifest>,
+    ) -> Result<Option<Mismatch>, TaskError> {
+        let store = &self.node.components.registry.store;
+        let Some(mismatch) = store.guard.judge(expected, fetched) else { return Ok(None) };
+
+        // A bucket without a manifest may belong to a new cluster, which writes its identity first.
+        if matches!(mismatch, Mismatch::Emptied | Mismatch::Corrupt)
+            && let Some(bucket_identity) = bucket.read_identity().await?
+            && Some(bucket_identity) != store.cluster_uid()
+        {
+            return Ok(Some(Mismatch::Unrelated(bucket_identity)));
+        }
+
+        // A bucket that the cluster has left stays as it is, whatever it loses.
+        if mismatch.is_loss()
+            && let Some(destination) = moves::left_for(store)
+        {
+            return Ok(Some(Mismatch::left_for(&destination)));
+        }
+        Ok(Some(mismatch))
+    }
+
+    /// Does what this node can about `mismatch`. Returns whether it has refilled the bucket, which is then usable again.
     async fn resolve(
         &self,
         mismatch: &Mismatch,
