@@ -99,7 +99,8 @@ async fn find_cluster(
     // Taken before the read, so that a newer manifest does not make the bucket look old.
     let known = running.and_then(|running| running.node.components.registry.store.newest());
     let cache = if running.is_none() { read_cache(next).await } else { None };
-    let Some(bucket) = open(next, running.is_some() || cache.is_some(), running).await? else { return Ok(None) };
+    let has_cluster = running.is_some() || cache.is_some();
+    let Some(bucket) = open(next, has_cluster, running).await? else { return Ok(None) };
     let is_own_bucket = match running {
         Some(running) => is_in_use(&*bucket, next, running).await,
         None => false,
@@ -259,6 +260,7 @@ async fn check_for_stopped_node(
     }
 }
 
+/// Fails unless `bucket` fits the next start's settings and its database, which `cache` describes.
 async fn check_fit(
     next: &NextStart,
     cache: Option<&ClusterCache>,
@@ -282,10 +284,10 @@ async fn check_fit(
         store: &store,
         log: &ObjectLog::new(store.keyring.attach(bucket.clone()), cluster_id),
         cache,
-        database: cache.and_then(ClusterCache::own).map(|own| own.incarnation),
+        database: cache.and_then(ClusterCache::own).map(|registration| registration.incarnation),
         binding: ClusterBinding::from_cache(cache),
     };
-    let registration = view.registrations.iter().find(|stored| cache.is_some_and(|own| own.node_id == stored.node_id));
+    let registration = cache.and_then(|cache| view.registrations.iter().find(|stored| stored.node_id == cache.node_id));
     fit.check(&view, registration).await?;
     registration.map_or(Ok(()), check_not_removed)
 }

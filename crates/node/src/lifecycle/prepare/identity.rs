@@ -14,21 +14,22 @@ pub(super) async fn check(next: &NextStart, running: &Running) -> Result<(), Ste
     let node = &*node.components;
     let changed = |what: String| Err(StepFailure::new(Step::Settings, what));
 
-    if let Some((other, own)) = next.data_dir.as_ref().zip(started.data_dir.as_ref())
-        && !is_same_directory(other, own).await
+    if let Some((next_dir, current_dir)) = next.data_dir.as_ref().zip(started.data_dir.as_ref())
+        && !is_same_directory(next_dir, current_dir).await
     {
         return changed(format!(
             "the data directory is now {}, but this node's data is in {}: change it back, or stop the node and move the data",
-            other.display(),
-            own.display()
+            next_dir.display(),
+            current_dir.display()
         ));
     }
 
-    let own = &node.config.cluster_id;
+    let own_id = &node.config.cluster_id;
     let manifest = node.registry.store.newest();
-    let is_accepted = |id: &String| id == own || manifest.as_ref().is_some_and(|manifest| accepts_name(manifest, id));
-    if let Some(other) = next.cluster_id.as_ref().filter(|id| !is_accepted(id)) {
-        return changed(format!("cluster_id is now {other:?}, but the data belongs to {own:?}: change it back"));
+    let is_accepted =
+        |id: &String| id == own_id || manifest.as_ref().is_some_and(|manifest| accepts_name(manifest, id));
+    if let Some(next_id) = next.cluster_id.as_ref().filter(|id| !is_accepted(id)) {
+        return changed(format!("cluster_id is now {next_id:?}, but the data belongs to {own_id:?}: change it back"));
     }
 
     // A member may be renamed or move, but must not take the place of another member.

@@ -105,10 +105,10 @@ impl Rehearser {
             }
         };
         let check_peers = peers::check(node, next.changed_peer_tls.as_ref(), &self.peer_list);
-        let (urls, (), ()) = tokio::join!(self.urls.check(&next, &running), check_peers, check_bucket);
+        let (urls_checked, (), ()) = tokio::join!(self.urls.check(&next, &running), check_peers, check_bucket);
         // A step has one condition, and an address that cannot be bound explains its URL.
         if failures.iter().all(|failure| failure.step != Step::Addresses) {
-            failures.extend(urls.err());
+            failures.extend(urls_checked.err());
         }
 
         if depth == Depth::Bucket && self.bucket_failure.is_none() {

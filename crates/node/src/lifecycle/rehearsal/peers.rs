@@ -168,7 +168,7 @@ async fn check_peer_list(dialer: Dialer<'_>, urls: &[String]) {
     let mut leads_to_a_peer = false;
     for (url, result) in urls.iter().zip(results) {
         match result {
-            Ok(found) if found.node_id == node.config.node_id => {}
+            Ok(responder) if responder.node_id == node.config.node_id => {}
             Ok(_) => leads_to_a_peer = true,
             Err(error) => dead_entries.push(Occurrence {
                 subject: url.clone(),

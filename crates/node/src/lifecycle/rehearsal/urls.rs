@@ -153,22 +153,22 @@ impl Change {
         let outcome =
             |test, failure| Outcome { subject: Subject { party: self.party, test, url: url.to_string() }, failure };
         let targets = local_targets(&url).await;
-        let leads_to = |side: &Side| targets.iter().any(|target| accepts(&side.listen, target));
+        let is_served_by = |side: &Side| targets.iter().any(|target| accepts(&side.listen, target));
         let mut outcomes = vec![];
 
         // Nothing responds yet where only the next process listens.
-        let is_not_served_yet = leads_to(side) && !leads_to(&self.started);
+        let is_not_served_yet = is_served_by(side) && !is_served_by(&self.started);
         let is_dialed = self.party == Party::Clients || self.dials_changed_peer_urls();
         if is_dialed && !is_not_served_yet {
             outcomes.push(outcome(Test::Connects, connect(&url).await));
         }
 
-        let unheard =
+        let no_listener =
             || format!("the node would advertise {url}, but not listen there with that scheme: correct one of the two");
-        outcomes.push(outcome(Test::LeadsToListener, (!leads_to(side)).then(unheard)));
+        outcomes.push(outcome(Test::LeadsToListener, (!is_served_by(side)).then(no_listener)));
 
         if self.party == Party::Clients {
-            let certificates = side.certificates.as_ref().filter(|_| url.is_tls());
+            let certificates = if url.is_tls() { side.certificates.as_ref() } else { None };
             let uncovered = certificates.filter(|files| !files.covers(url.server_name())).map(|_| {
                 format!("the server certificate does not cover the host of {url}: add that name to it, or advertise another URL")
             });

@@ -114,11 +114,11 @@ impl Newcomer<'_> {
             // responded.
             let manifest_position = store.fetch().await?.intact().map(position);
             let has_manifest = manifest_position.is_some();
-            let uid = store.read_identity().await?;
+            let stored_uid = store.read_identity().await?;
             let location = store.describe();
 
             // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
-            let has_stored_identity = |member: &Description| member.cluster_uid == uid;
+            let has_stored_identity = |member: &Description| member.cluster_uid == stored_uid;
             let uses_this_emptied_bucket = |member: &Description| member.store == location && !has_manifest;
             members.retain(|member| {
                 has_stored_identity(member) || lists_this_node(member) || uses_this_emptied_bucket(member)
@@ -129,7 +129,8 @@ impl Newcomer<'_> {
             let reports_mismatch = |member: &&Description| member.store == location && member.mismatch.is_some();
             if let Some(member) = members.iter().find(reports_mismatch) {
                 // An earlier process of this node may have begun a new cluster there, which blocks the refill.
-                let has_unfinished_other_cluster = !has_manifest && uid.is_some() && !has_stored_identity(member);
+                let has_unfinished_other_cluster =
+                    !has_manifest && stored_uid.is_some() && !has_stored_identity(member);
                 if has_unfinished_other_cluster {
                     self.withdraw(&store).await?;
                 }
@@ -156,15 +157,15 @@ impl Newcomer<'_> {
             let awaits_own_registration = is_listed && !bucket_lists_this_node;
             if shares_bucket {
                 self.check_not_stale(&stored, &members, is_listed)?;
-            }
-            if shares_bucket && !awaits_own_registration {
-                return Ok(());
+                if !awaits_own_registration {
+                    return Ok(());
+                }
             }
 
             // Members that name this store get time to notice that it has lost their objects.
             let timeout = if first_member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
             if began.elapsed() >= timeout {
-                return if shares_bucket { Ok(()) } else { Err(refusal(&location, uid, first_member).into()) };
+                return if shares_bucket { Ok(()) } else { Err(refusal(&location, stored_uid, first_member).into()) };
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -184,8 +185,8 @@ impl Newcomer<'_> {
             name_of(registration) == flags.join.name || share_a_url(&registration.peer_urls, &flags.join.peer_urls)
         };
         let lacks_tombstone = |registration: &Registration| {
-            let is_reported = members.iter().any(|member| member.removed.contains(&registration.node_id));
-            !registration.is_removed() && rules::counts_as_removed(is_reported)
+            let is_reported_removed = members.iter().any(|member| member.removed.contains(&registration.node_id));
+            !registration.is_removed() && rules::counts_as_removed(is_reported_removed)
         };
 
         let Some(stale) = stored.iter().find(|stored| fits_this_process(stored) && lacks_tombstone(stored)) else {

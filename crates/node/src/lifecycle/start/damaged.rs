@@ -63,18 +63,18 @@ fn log_damage(detail: &str) {
 /// Quarantines the closed, damaged database, or returns an error that says why it is still needed.
 pub(crate) async fn quarantine(
     config: &NodeConfig,
-    manifest: &ManifestStore,
+    store: &ManifestStore,
     log: &ObjectLog,
     detail: &str,
 ) -> Result<(), StartError> {
     log_damage(detail);
 
     // A voter's database becomes redundant once the Primary has removed the voter.
-    let removal = Removal::new(config, manifest);
+    let removal = Removal::new(config, store);
     let incarnation = loop {
-        let reason = match prove_redundant(config, manifest, log).await? {
-            Ok(incarnation) => break incarnation,
-            Err(reason) => reason,
+        let reason = match check_redundancy(config, store, log).await? {
+            Redundancy::Proven(incarnation) => break incarnation,
+            Redundancy::Unproven(reason) => reason,
         };
 
         let may_still_be_removed = removal.request(&config.node_id).await?;
@@ -115,17 +115,23 @@ enum StillNeeded {
     Votes,
 }
 
-/// The registered incarnation if no acknowledged write depends on this node's database, or else the reason.
-async fn prove_redundant(
+enum Redundancy {
+    /// No acknowledged write depends on the database, which is registered with this incarnation.
+    Proven(Incarnation),
+    Unproven(StillNeeded),
+}
+
+/// Finds out whether the cluster can do without this node's database.
+async fn check_redundancy(
     config: &NodeConfig,
     store: &ManifestStore,
     log: &ObjectLog,
-) -> Result<Result<Incarnation, StillNeeded>, StartError> {
+) -> Result<Redundancy, StartError> {
     let me = &config.node_id;
     let registration = store.registration(me).await?;
     let manifest = store.read().await?;
     let (Some((registration, _)), Some(manifest)) = (registration, manifest) else {
-        return Ok(Err(StillNeeded::NotRegistered(me.clone())));
+        return Ok(Redundancy::Unproven(StillNeeded::NotRegistered(me.clone())));
     };
     let manifest = from_stored(&manifest);
     let database = registration.incarnation;
@@ -133,19 +139,17 @@ async fn prove_redundant(
     // Where only the bucket commits, a trial restore must reach the last entry that this node knew to be committed.
     if bucket_has_all(&manifest) {
         let committed = CommitMark::read(&config.data_dir, database).unwrap_or_default();
-        if let Some(damage) = try_restore(log, committed).await? {
-            return Ok(Err(damage));
-        }
-        return Ok(Ok(database));
+        let bucket_damage = try_restore(log, committed).await?;
+        return Ok(bucket_damage.map_or(Redundancy::Proven(database), Redundancy::Unproven));
     }
 
     // The database may vote under a former name of this node.
     let elections_need_this_node =
         manifest.election_participants().any(|voter| voter.node_id == *me || voter.incarnation == database);
     if elections_need_this_node {
-        return Ok(Err(StillNeeded::Votes));
+        return Ok(Redundancy::Unproven(StillNeeded::Votes));
     }
-    Ok(Ok(database))
+    Ok(Redundancy::Proven(database))
 }
 
 /// Reads everything that a restore needs. Returns what keeps it from reaching entry `committed`, if anything.

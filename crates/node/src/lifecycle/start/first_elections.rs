@@ -13,8 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns whether this node must run [`let_voters_elect`]. Warns if its user chose a setting that cannot apply.
 pub(super) fn check(opened: &Opened) -> bool {
     let manifest = opened.current.as_ref();
-    let restored = manifest.and_then(ClusterManifest::restored_voters_elect);
-    let restored = restored.map(|voters_elect| if voters_elect { Elections::Voters } else { Elections::Bucket });
+    let voters_elect = manifest.and_then(ClusterManifest::restored_voters_elect);
+    let restored = voters_elect.map(|voters_elect| if voters_elect { Elections::Voters } else { Elections::Bucket });
     let wanted = opened.settings.elections.or(restored).unwrap_or(opened.settings.initial_elections());
     let has_had_primary = has_formed(manifest);
 

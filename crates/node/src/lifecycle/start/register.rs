@@ -161,8 +161,8 @@ impl StartChecks<'_> {
         registration.set_probed_endpoint(&store.bucket.endpoint());
         registration.set_stated_durability(settings.stated_durability);
         registration.set_trusted_cas(&settings.trusted_cas);
-        if let Some(place) = owner::lock_file_id(&config.data_dir) {
-            registration.set_place(place);
+        if let Some(lock_file_id) = owner::lock_file_id(&config.data_dir) {
+            registration.set_place(lock_file_id);
         }
 
         // In etcd mode, an existing member takes its name from this process's flags.

@@ -33,9 +33,9 @@ pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings)
 
     // The last Primary empties the voters when it stops.
     let was_last_primary = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
-    let is_allowed =
+    let disks_may_resume =
         node.registry.store.newest().is_some_and(|stopped| rules::may_resume_from_disks(&settings, &stopped));
-    let mut may_resume = was_last_primary && is_allowed;
+    let mut may_resume = was_last_primary && disks_may_resume;
 
     // While `resumes_from` is set, other nodes hold back from resuming the cluster through the bucket.
     *node.registry.resumes_from.lock() = may_resume.then_some(manifest.config_version);
@@ -48,14 +48,14 @@ pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings)
         // A resumption is complete only once its Primary has delegated elections to the voters.
         let is_registered = node.registry.is_registered();
         let voters_can_elect = node.driver.is_delegated();
-        let leads = node.driver.leads_from_disks().is_some();
-        let is_resuming = leads && !voters_can_elect;
+        let leads_from_disks = node.driver.leads_from_disks().is_some();
+        let is_resuming = leads_from_disks && !voters_can_elect;
         if is_registered && !is_resuming {
             *node.registry.resumes_from.lock() = None;
             return;
         }
 
-        if voters_can_elect || leads || node.driver.role().has_leader() {
+        if voters_can_elect || leads_from_disks || node.driver.role().has_leader() {
             leaderless_polls = 0;
             continue;
         }
@@ -63,7 +63,7 @@ pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings)
 
         let remedy = if may_resume {
             let has_promised_since_stop = || node.driver.disk_state().promised > manifest.term;
-            match gather(&node, &manifest).await {
+            match collect_agreement(&node, &manifest).await {
                 Ok((delegation, promised)) => {
                     tracing::warn!(event = "resuming_from_disks", "starting the stopped cluster without the bucket");
                     node.driver.resume(delegation, promised);
@@ -76,9 +76,9 @@ pub(super) async fn run(Node { components: node }: Node, settings: NodeSettings)
                     *node.registry.resumes_from.lock() = None;
                     continue;
                 }
-                Err(obstacle) => obstacle.to_string(),
+                Err(reason) => reason.to_string(),
             }
-        } else if is_allowed || !manifest.voters.is_empty() {
+        } else if disks_may_resume || !manifest.voters.is_empty() {
             "start the other members with their data directories".to_owned()
         } else {
             "if it was stopped gracefully and has not run on other disks since, set \
@@ -114,7 +114,7 @@ enum CannotResume {
 /// promised.
 ///
 /// R21: every member must respond that it is unregistered, has `keep_vote_on_stop`, and has not served since the stop.
-async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), CannotResume> {
+async fn collect_agreement(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), CannotResume> {
     let me = &node.registry.me;
     let own_disk = node.driver.disk_state();
     let registrations = node.registry.known_registrations();

@@ -29,13 +29,13 @@ impl Node {
         self.leave().await?;
 
         // The last node verifies that the cluster can be restored from the bucket. A Primary that has emptied the voters
-        // did so while it left.
-        let is_last = if node.driver.role().is_primary() {
+        // has already verified that while it left.
+        let must_verify_bucket = if node.driver.role().is_primary() {
             node.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())
         } else {
             !had_peers
         };
-        if !is_last {
+        if !must_verify_bucket {
             return Ok(());
         }
 
