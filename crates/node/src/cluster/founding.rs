@@ -187,8 +187,8 @@ pub(crate) async fn may_resume(
     let (present, missing): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(|node| is_self_or_connected(node));
     let has_last_primary = present.iter().any(|node| node.incarnation == stopped.primary.incarnation);
     let would_learn_of_resumption = has_last_primary || present.len() > missing.len();
-    let is_unsure = may_have_agreed && voters_elect && !would_learn_of_resumption;
-    if is_unsure {
+    let may_miss_resumption = may_have_agreed && voters_elect && !would_learn_of_resumption;
+    if may_miss_resumption {
         tracing::warn!(
             event = "resumption_waits",
             missing = names_of(missing.iter().copied()),
@@ -198,7 +198,7 @@ pub(crate) async fn may_resume(
 
     // A version below that of the `stopped` manifest is from before the stop.
     let may_run_from_disks = leads_under.is_some_and(|version| version >= stopped.config_version);
-    if is_unsure || may_run_from_disks {
+    if may_miss_resumption || may_run_from_disks {
         tokio::time::sleep(ATTEMPT_INTERVAL).await;
         return Ok(false);
     }
@@ -248,11 +248,11 @@ fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_cou
 }
 
 /// Reports the missing members until the cluster has elected its first Primary. Fails if the cluster cannot form in this
-/// node's bucket. `named` are the URLs in `NETSY_PEERS`.
+/// node's bucket. `named_urls` are those in `NETSY_PEERS`.
 pub(crate) async fn watch(
     registry: Arc<Registry>,
     peers: Arc<PeerLinks>,
-    named: Vec<String>,
+    named_urls: Vec<String>,
 ) -> Result<(), WrongBucket> {
     let is_formed = || has_formed(registry.store.newest().as_ref());
     let mut reported = String::new();
@@ -265,13 +265,13 @@ pub(crate) async fn watch(
 
         // Forming takes a majority of the listed etcd-mode members, and a majority of the named nodes.
         let lacks_listed_majority = !missing.is_empty() && present.len() <= missing.len();
-        let can_form = !lacks_listed_majority && reaches_named(&peers, named.len());
+        let can_form = !lacks_listed_majority && reaches_named(&peers, named_urls.len());
         if can_form {
             continue;
         }
 
         let missing_urls = missing.iter().flat_map(|member| &member.peer_urls);
-        let urls: Vec<_> = missing_urls.chain(&named).cloned().collect();
+        let urls: Vec<_> = missing_urls.chain(&named_urls).cloned().collect();
         let foreign = nodes_of_other_clusters(&registry, &peers, &urls).await;
         let elsewhere: Vec<_> = foreign
             .iter()
@@ -280,7 +280,7 @@ pub(crate) async fn watch(
         let elsewhere = elsewhere.join(", ");
 
         // The expected members may use another bucket. That is no error if this cluster has formed during the requests.
-        let listed = named.len().max(present.len() + missing.len());
+        let listed = named_urls.len().max(present.len() + missing.len());
         let has_formed_elsewhere = foreign.iter().any(|other| other.formed);
         let is_majority_elsewhere = foreign.len() * 2 > listed;
         if !is_formed() && (has_formed_elsewhere || is_majority_elsewhere) {
@@ -289,8 +289,8 @@ pub(crate) async fn watch(
 
         // The warning is repeated only when its content changes.
         let missing = names_of(missing.iter());
-        let state = format!("{missing}; {elsewhere}");
-        if lacks_listed_majority && state != reported {
+        let report = format!("{missing}; {elsewhere}");
+        if lacks_listed_majority && report != reported {
             tracing::warn!(
                 event = "cluster_waits_for_members",
                 missing,
@@ -298,7 +298,7 @@ pub(crate) async fn watch(
                 store = registry.store.describe(),
                 "the new cluster forms once a majority of its {listed} members run with this store"
             );
-            reported = state;
+            reported = report;
         }
     }
     Ok(())
@@ -319,8 +319,8 @@ async fn nodes_of_other_clusters(registry: &Registry, peers: &PeerLinks, urls: &
 pub(crate) fn yield_to_claim(
     registry: &Registry,
     has_entries: bool,
-    by: &Remote,
-    theirs: ClusterIdentity,
+    claimant: &Remote,
+    other_cluster: ClusterIdentity,
 ) -> Option<String> {
     // The data may be in this node's log, or only in the object log.
     let has_data = has_entries || registry.store.reach().is_some_and(|reach| reach.last_index.0 > 0);
@@ -338,10 +338,10 @@ pub(crate) fn yield_to_claim(
         "this node uses {}, which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
          the bucket and prefix that {} uses, or remove {} from that cluster first. {AFTER_LOSS}",
         own_bucket(registry),
-        by.node_id,
-        by.addr.ip(),
-        identity(Some(theirs)),
-        by.node_id,
+        claimant.node_id,
+        claimant.addr.ip(),
+        identity(Some(other_cluster)),
+        claimant.node_id,
         registry.me.node_id
     ))
 }

@@ -92,13 +92,11 @@ impl KnownBucket {
         }
     }
 
+    /// How the `stored` manifest contradicts what the node knows, if it does.
     fn compare(&self, stored: Option<&ClusterManifest>) -> Option<Mismatch> {
         let Some(stored) = stored else { return Some(Mismatch::Emptied) };
         // Identities are compared only if both sides have them.
-        let other_identity = match (stored.cluster_uid(), self.uid) {
-            (Some(stored_identity), Some(own_identity)) if stored_identity != own_identity => Some(stored_identity),
-            _ => None,
-        };
+        let other_identity = stored.cluster_uid().filter(|uid| self.uid.is_some_and(|known_uid| known_uid != *uid));
 
         // A restored cluster has no identity until its first node starts, and a new identity afterwards. The restore from
         // which this node's own cluster began is no replacement: its manifest returns in a rollback.

@@ -453,7 +453,7 @@ impl ManifestStore {
         }
 
         // After a conflict or an unknown outcome, the stored manifest's nonce shows whether this write took effect.
-        let is_mine = |stored: &ClusterManifest| {
+        let is_this_write = |stored: &ClusterManifest| {
             let identities = stored.cluster_uid().zip(manifest.cluster_uid());
             let is_other_cluster =
                 identities.is_some_and(|(stored_identity, own_identity)| stored_identity != own_identity);
@@ -463,7 +463,7 @@ impl ManifestStore {
             }
             stored.nonce == manifest.nonce
         };
-        let swapped = self.put(layout::CLUSTER, expected, &manifest, is_mine).await?;
+        let swapped = self.put(layout::CLUSTER, expected, &manifest, is_this_write).await?;
         if matches!(swapped, Swapped::Won(_)) {
             self.observe(&manifest);
         }

@@ -4,7 +4,7 @@ use super::Registry;
 use super::member_list::MemberList;
 use super::members::Members;
 use super::peers::PeerLinks;
-use super::registrations::{keep, keeps_name};
+use super::registrations::{add_lost, keeps_name};
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_mutants::{Mutant, is_mutant};
@@ -30,9 +30,9 @@ pub(crate) struct Merged {
 pub(crate) fn merge(registry: &Registry, peers: &PeerLinks, update: &Update<'_>) -> Merged {
     let registrations = match update {
         Update::Listing(listing) => {
-            let mut found = listing.to_vec();
-            keep(registry, peers, &mut found);
-            found
+            let mut registrations = listing.to_vec();
+            add_lost(registry, peers, &mut registrations);
+            registrations
         }
         Update::MemberList { previous } => after_departures(registry, peers, previous),
     };

@@ -65,7 +65,7 @@ pub(crate) fn add_lacking(listing: &mut Vec<Registration>, known: impl IntoItera
 
 /// Adds to `listing` the cached registrations that the bucket has lost, and that the member list may not have yet. This
 /// applies only where the voters' disks are the authority. Otherwise the bucket's listing is final.
-pub(super) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
+pub(super) fn add_lost(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
     let authority = registry.store.authority();
     let Some(manifest) = registry.store.newest() else { return };
     if authority != Authority::Disks {
@@ -80,13 +80,10 @@ pub(super) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Reg
 
     // The oldest tombstones of removed members are deleted on purpose. So a missing registration returns only if its node
     // is still in use, or the bucket has lost objects.
-    let mut kept = Vec::new();
-    for cached in registry.known_registrations().iter() {
-        let may_be_removed = !listed.contains(&cached.node_id) && !has_lost_objects;
-        if !may_be_removed || is_voter(cached.incarnation) || is_connected(cached.incarnation) {
-            kept.push(cached.clone());
-        }
-    }
+    let may_be_pruned = |cached: &Registration| !listed.contains(&cached.node_id) && !has_lost_objects;
+    let is_in_use = |cached: &Registration| is_voter(cached.incarnation) || is_connected(cached.incarnation);
+    let known = registry.known_registrations();
+    let kept: Vec<_> = known.iter().filter(|cached| !may_be_pruned(cached) || is_in_use(cached)).cloned().collect();
 
     // A listed registration is replaced only if the cached registration is newer.
     add_lacking(listing, kept);
