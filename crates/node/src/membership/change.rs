@@ -60,6 +60,12 @@ fn check_urls(members: &Members, urls: &[String], except: Option<&NodeId>) -> Re
     if is_taken { Err(MemberError::UrlsExist) } else { Ok(()) }
 }
 
+/// How many members are not learners, and how many of those are healthy.
+pub(super) struct VotingCount {
+    pub(super) voting: usize,
+    pub(super) healthy: usize,
+}
+
 impl Node {
     /// Adds a member that will start with these peer URLs. Returns its member id. `strict` is etcd's
     /// `--strict-reconfig-check`.
@@ -73,7 +79,7 @@ impl Node {
             return Err(MemberError::TooManyLearners);
         }
 
-        let (voting, healthy) = self.count_voting(&draft.members, None);
+        let VotingCount { voting, healthy } = self.count_voting(&draft.members, None);
         let would_lack_majority = voting > 1 && healthy * 2 <= voting + 1;
         if strict && would_lack_majority {
             return Err(MemberError::Unhealthy);
@@ -83,8 +89,8 @@ impl Node {
         }
 
         let url = peer_urls.first().and_then(|url| url.parse::<Url>().ok());
-        let node_id =
-            node_id_like(url.as_ref().map_or("", Url::server_name), random_128().map_err(StartError::from)? as u32)?;
+        let host = url.as_ref().map_or("", Url::server_name);
+        let node_id = node_id_like(host, random_128().map_err(StartError::from)? as u32)?;
 
         // A lost member could otherwise return to a URL that is taken.
         let mut records = Vec::new();
@@ -120,7 +126,7 @@ impl Node {
             return Err(MemberError::LearnerBehind);
         }
 
-        if self.count_voting(&draft.members, None).0 == 1 {
+        if self.count_voting(&draft.members, None).voting == 1 {
             self.require_second_copy().await?;
         }
 
@@ -151,7 +157,7 @@ impl Node {
     }
 
     /// Counts the members that are not learners, and the healthy ones among them.
-    pub(super) fn count_voting(&self, members: &Members, except: Option<&NodeId>) -> (usize, usize) {
+    pub(super) fn count_voting(&self, members: &Members, except: Option<&NodeId>) -> VotingCount {
         let is_voting = |member: &&Member| Some(&member.id) != except && !member.is_learner();
         let voting: Vec<&Member> = members.current().filter(is_voting).collect();
 
@@ -160,7 +166,7 @@ impl Node {
                 || self.components.peers.connected_for(node_id).is_some_and(|time| time >= HEALTHY_AFTER)
         };
         let healthy = voting.iter().filter(|member| is_healthy(&member.id)).count();
-        (voting.len(), healthy)
+        VotingCount { voting: voting.len(), healthy }
     }
 
     pub(super) fn is_connected(&self, node_id: &NodeId) -> bool {

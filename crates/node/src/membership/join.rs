@@ -123,7 +123,8 @@ impl Join {
         if let Some(owner) = renamed {
             self.check_not_swapped(owner, &members)?;
         }
-        match renamed.or_else(|| members.iter().find(|r| self.has_name(r))).or_else(|| at(&members, &self.peer_urls)) {
+        let by_database_or_name = renamed.or_else(|| members.iter().find(|r| self.has_name(r)));
+        match by_database_or_name.or_else(|| member_at(&members, &self.peer_urls)) {
             Some(found) => Ok(self.resume(found, urls_are_set && self.has_moved(found).await, urls_are_set)),
             // The start refuses a database that the bucket does not know.
             None => self.unless_removed(all),
@@ -135,10 +136,10 @@ impl Join {
         &self,
         buckets: &Buckets,
         manifest: Option<&ClusterManifest>,
-        all: &[Registration],
+        registrations: &[Registration],
         urls_are_set: bool,
     ) -> Result<Joined, StartFailure> {
-        let members = members_among(all);
+        let members = members_among(registrations);
         let is_founder = !self.existing && !has_formed(manifest);
         let store = ManifestStore::new(buckets.control.clone());
 
@@ -147,12 +148,13 @@ impl Join {
             self.check_reservations(&store, &members)?;
         }
 
-        let added = if self.existing { at(&members, self.listed_urls()) } else { None };
-        let by_url = added.or_else(|| at(&members, &self.peer_urls));
+        // A member that MemberAdd has added is registered under its URLs in `--initial-cluster`.
+        let added = if self.existing { member_at(&members, self.listed_urls()) } else { None };
+        let by_url = added.or_else(|| member_at(&members, &self.peer_urls));
         // The name may be reused from a member that is gone, as after the loss of every machine.
-        let Some(found) = by_url.or_else(|| members.iter().find(|r| self.has_name(r))) else {
-            let own = self.unless_removed(all)?;
-            let has_members = members.iter().any(|r| r.membership().is_some() || !r.stopped);
+        let Some(member) = by_url.or_else(|| members.iter().find(|member| self.has_name(member))) else {
+            let by_flags = self.unless_removed(registrations)?;
+            let has_members = members.iter().any(|member| member.membership().is_some() || !member.stopped);
             let needs_member_add = self.existing || (!is_founder && has_members);
             if needs_member_add {
                 let name = self.cluster_id.clone();
@@ -162,23 +164,24 @@ impl Join {
             }
 
             self.reserve_initial_cluster(buckets, &store, &members).await?;
-            return Ok(own);
+            return Ok(by_flags);
         };
 
         if is_founder {
             // The member that reserved this one may not have finished.
             self.reserve_initial_cluster(buckets, &store, &members).await?;
         } else {
-            if found.incarnation == UNSTARTED {
+            if member.incarnation == UNSTARTED {
                 probe_conditions(&*buckets.data).await?;
-                store.amend(&found.node_id, |found| self.rename(found)).await?;
+                store.amend(&member.node_id, |member| self.rename(member)).await?;
             }
             if by_url.is_none() {
-                self.check_replacement(found, &members, urls_are_set).await?;
+                self.check_replacement(member, &members, urls_are_set).await?;
             }
         }
 
-        Ok(self.resume(found, added.is_none() && urls_are_set, urls_are_set))
+        let uses_flags = added.is_none() && urls_are_set;
+        Ok(self.resume(member, uses_flags, urls_are_set))
     }
 
     pub(crate) fn rename(&self, registration: &mut Registration) {
@@ -273,12 +276,12 @@ impl Join {
     /// member runs, the flags must show that they are for this cluster, and not for one with the same names.
     async fn check_replacement(
         &self,
-        found: &Registration,
+        replaced: &Registration,
         members: &[Registration],
         urls_are_set: bool,
     ) -> Result<(), StartFailure> {
         let mut running = None;
-        for other in members.iter().filter(|r| r.node_id != found.node_id && !r.stopped) {
+        for other in members.iter().filter(|member| member.node_id != replaced.node_id && !member.stopped) {
             if running.is_none() && connect(&other.peer_urls).await.is_some() {
                 running = Some(other);
             }
@@ -286,25 +289,25 @@ impl Join {
         let Some(running) = running else { return Ok(()) };
 
         let parse = |url: &String| url.parse::<Url>().ok();
-        let listed: Vec<_> = self.initial_cluster.iter().flat_map(|(_, urls)| urls).filter_map(parse).collect();
-        let known: Vec<_> = members.iter().flat_map(|r| &r.peer_urls).filter_map(parse).collect();
-        for url in &listed {
-            for other in &known {
-                if urls_are_set && url.is_equivalent(other).await {
+        let flag_urls: Vec<_> = self.initial_cluster.iter().flat_map(|(_, urls)| urls).filter_map(parse).collect();
+        let member_urls: Vec<_> = members.iter().flat_map(|member| &member.peer_urls).filter_map(parse).collect();
+        for flag_url in &flag_urls {
+            for member_url in &member_urls {
+                if urls_are_set && flag_url.is_equivalent(member_url).await {
                     return Ok(());
                 }
             }
         }
 
-        // Without flags it keeps the listed URL, at which it then has to listen.
-        if !urls_are_set && connect(&found.peer_urls).await.is_some() {
+        // Without flags the process keeps the member's URL, at which it then has to listen.
+        if !urls_are_set && connect(&replaced.peer_urls).await.is_some() {
             return Ok(());
         }
 
         let members = format!(
             "whose member {:?} has the peer URL {:?} and whose member {} runs at {:?}",
             self.name,
-            found.peer_urls.join(","),
+            replaced.peer_urls.join(","),
             running.node_id,
             running.peer_urls.join(",")
         );
@@ -333,7 +336,7 @@ fn members_among(all: &[Registration]) -> Vec<Registration> {
     members
 }
 
-fn at<'a>(members: &'a [Registration], urls: &[String]) -> Option<&'a Registration> {
+fn member_at<'a>(members: &'a [Registration], urls: &[String]) -> Option<&'a Registration> {
     members.iter().find(|r| share_a_url(&r.peer_urls, urls))
 }
 

@@ -93,7 +93,7 @@ impl Node {
         is_among_voters(self.components.registry.manifest().as_deref(), node_id)
     }
 
-    pub(crate) fn members_of(&self, found: &Members) -> Vec<MemberInfo> {
+    pub(crate) fn members_of(&self, members: &Members) -> Vec<MemberInfo> {
         let node = &self.components;
         let manifest = node.registry.manifest();
         let describe = |member: &Member| MemberInfo {
@@ -108,11 +108,11 @@ impl Node {
             },
         };
 
-        let listed = found.listed(&node.registry.me.voter(), |name| is_among_voters(manifest.as_deref(), name));
-        let mut members: Vec<MemberInfo> = listed.into_iter().map(describe).collect();
-        if members.is_empty() {
+        let listed = members.listed(&node.registry.me.voter(), |name| is_among_voters(manifest.as_deref(), name));
+        let mut infos: Vec<MemberInfo> = listed.into_iter().map(describe).collect();
+        if infos.is_empty() {
             let me = &node.registry.identity;
-            members.push(MemberInfo {
+            infos.push(MemberInfo {
                 id: me.member_id(),
                 name: me.node_id.as_str().to_string(),
                 peer_urls: me.peer_urls.clone(),
@@ -120,8 +120,8 @@ impl Node {
                 learner: false,
             });
         }
-        members.sort_by_key(|member| member.id);
-        members
+        infos.sort_by_key(|member| member.id);
+        infos
     }
 
     /// Looks up a member by id.

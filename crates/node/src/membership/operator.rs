@@ -118,8 +118,8 @@ impl Node {
     pub(crate) async fn view_of(&self, members: &Members, status: &Status) -> ClusterView {
         let node = &self.components;
         let manifest = status.manifest.clone();
-        let voters = manifest.as_ref().map(|m| m.voters.clone()).unwrap_or_default();
-        let kept = manifest.as_ref().and_then(|m| m.kept.clone());
+        let voters = manifest.as_ref().map(|manifest| manifest.voters.clone()).unwrap_or_default();
+        let kept = manifest.as_ref().and_then(|manifest| manifest.kept.clone());
         let connected = node.peers.connected();
 
         let listed = members.listed(&node.registry.me.voter(), |_| false);
@@ -132,11 +132,12 @@ impl Node {
         let nodes = names.into_iter().map(|node_id| {
             let member = members.get(&node_id);
             let announced = member.map(|member| &member.announced);
-            let known = status.nodes.iter().find(|n| n.node.node_id == node_id);
-            let me = node_id == node.config.node_id;
+            let peer = status.nodes.iter().find(|peer| peer.node.node_id == node_id);
+            let peer_log_end = peer.and_then(|peer| peer.held.or(peer.reported.map(|end| end.last_index)));
+            let is_me = node_id == node.config.node_id;
             // A live connection is newer evidence than a cached registration.
             let remote = connected.iter().find(|remote| remote.node_id == node_id);
-            let running = if me { Some(node.registry.me.incarnation) } else { remote.map(|remote| remote.incarnation) };
+            let running = if is_me { Some(node.registry.me.incarnation) } else { remote.map(|peer| peer.incarnation) };
 
             NodeView {
                 member_id: node.registry.member_id(&node_id),
@@ -144,15 +145,11 @@ impl Node {
                 peer_urls: member.map(|member| member.decided.peer_urls.clone()).unwrap_or_default(),
                 version: announced.map(|announced| announced.version.clone()).unwrap_or_default(),
                 database: running.or(announced.map(|announced| announced.incarnation)),
-                votes_with: voters.iter().find(|v| v.node_id == node_id).map(|v| v.incarnation),
-                kept: kept.as_ref().filter(|v| v.node_id == node_id).map(|v| v.incarnation),
+                votes_with: voters.iter().find(|voter| voter.node_id == node_id).map(|voter| voter.incarnation),
+                kept: kept.as_ref().filter(|voter| voter.node_id == node_id).map(|voter| voter.incarnation),
                 answers: running.is_some(),
                 stopped: running.is_none() && announced.is_some_and(|announced| announced.is_stopped),
-                log_end: if me {
-                    Some(status.end)
-                } else {
-                    known.and_then(|n| n.held.or(n.reported.map(|end| end.last_index)))
-                },
+                log_end: if is_me { Some(status.end) } else { peer_log_end },
                 node_id,
             }
         });
@@ -163,11 +160,11 @@ impl Node {
         ClusterView {
             cluster_id: node.config.cluster_id.clone(),
             seen_by: node.config.node_id.clone(),
-            term: manifest.as_ref().map_or(status.term, |m| m.term.max(status.term)),
+            term: manifest.as_ref().map_or(status.term, |manifest| manifest.term.max(status.term)),
             primary,
             elector: status.elector.clone(),
-            quorum: manifest.as_ref().map_or(node.config.quorum, |m| m.quorum),
-            copies_min: manifest.as_ref().map_or(node.config.copies_min, |m| m.copies_min),
+            quorum: manifest.as_ref().map_or(node.config.quorum, |manifest| manifest.quorum),
+            copies_min: manifest.as_ref().map_or(node.config.copies_min, |manifest| manifest.copies_min),
             survives: self.survives().unwrap_or_default(),
             quorum_lost: node.driver.quorum_lost().map(|(text, _)| text),
             nodes: nodes.collect(),
@@ -187,6 +184,7 @@ impl Node {
         Ok(primary)
     }
 
+    /// Requests the transfer, retries transient rejections, and returns the new Primary.
     async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, RequestError> {
         let me = &self.components.config.node_id;
         if self.is_primary() && to.as_ref() == Some(me) {
@@ -194,13 +192,13 @@ impl Node {
         }
         let began = Instant::now();
         loop {
-            let moved =
+            let transfer =
                 self.components.driver.operate(OperatorRequest::MovePrimary(to.clone()), || self.other_primary());
-            let why = match moved.await {
+            let why = match transfer.await {
                 Ok(primary) => return Ok(primary),
                 Err(why) => why,
             };
-            // The first two are transient: they occur just after an election or after nodes have started.
+            // These rejections occur just after an election or after nodes have started.
             let is_transient = match why {
                 RequestError::Rejected(Rejection::NoElector) => true,
                 RequestError::Rejected(Rejection::NotCaughtUp) => to.as_ref().is_none_or(|to| self.has_vote(to)),
@@ -321,20 +319,17 @@ impl Node {
         if self.components.peers.connected().iter().any(|remote| remote.node_id == gone) {
             return Err(OperatorError::NodeRuns(gone));
         }
-        let name = gone.clone();
-        self.components
-            .driver
-            .operate(OperatorRequest::RemoveNode(gone), || {
-                self.components
-                    .registry
-                    .manifest()
-                    .is_some_and(|m| m.voters.iter().all(|v| v.node_id != name))
-                    .then_some(())
-            })
-            .await?;
+
+        let has_no_vote = || {
+            let manifest = self.components.registry.manifest();
+            manifest.is_some_and(|manifest| manifest.voters.iter().all(|voter| voter.node_id != gone))
+        };
+        let request = OperatorRequest::RemoveNode(gone.clone());
+        self.components.driver.operate(request, || has_no_vote().then_some(())).await?;
+
         // The registration is marked as stopped separately. The caller's timeout bounds this wait.
         let lacks_mark = |member: &Member| !member.announced.is_stopped;
-        while self.components.driver.refresh_registrations().await.get(&name).is_some_and(lacks_mark) {
+        while self.components.driver.refresh_registrations().await.get(&gone).is_some_and(lacks_mark) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

@@ -135,7 +135,7 @@ impl Draft<'_> {
         let node = &self.node.components;
         let forgotten = self.oldest_tombstones(&changed);
         let store = &node.registry.store;
-        let copy = async {
+        let copy_to_bucket = async {
             for record in &changed {
                 publish(store, record, Claim::Record).await?;
             }
@@ -148,12 +148,14 @@ impl Draft<'_> {
             Ok::<_, StartError>(())
         };
 
+        // The same entry commits the starts that the list lacks. `None` deletes a record.
         self.starts.extend(changed.iter().map(|record| (record.node_id.clone(), Some(record.clone()))));
         self.starts.extend(forgotten.iter().map(|node| (node.clone(), None)));
         self.node.propose_records(&self.list, &self.starts).await?;
 
         let copy_timeout = hold::time_limit("member-copy-timeout", COPY_TIMEOUT);
-        if !matches!(tokio::time::timeout(copy_timeout, copy).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(copy_timeout, copy_to_bucket).await, Ok(Ok(()))) {
+            // The change is committed, and the refill task repairs the bucket's copy.
             store.guard.suspected.notify_one();
         }
         Ok(())

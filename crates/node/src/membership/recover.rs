@@ -81,7 +81,7 @@ impl Node {
         let databases = lost_databases(&manifest, &lost);
         if confirm != confirmation_token(cluster, term, &databases) {
             // The same format as in the printed plan.
-            let describe = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
+            let describe = |voter: &&Voter| format!("{} ({:08x})", voter.node_id, voter.incarnation.0 >> 96);
             let databases = databases.iter().map(describe).collect();
             return Err(OperatorError::ConfirmsOtherDatabases { confirm: confirm.to_owned(), databases });
         }
@@ -93,23 +93,21 @@ impl Node {
             "an operator declared voters lost"
         );
 
-        let done = || {
+        let has_recovered = || {
             let recovered = node.registry.manifest().and_then(|m| m.recovered).filter(|r| r.term > term);
             (recovered.is_some() && node.driver.role().has_leader()).then_some(())
         };
         let recovery = async {
-            node.driver.operate(OperatorRequest::Recover { lost: lost.clone() }, done).await?;
+            node.driver.operate(OperatorRequest::Recover { lost: lost.clone() }, has_recovered).await?;
             // Wait until this node serves, so that its own log determines what was kept.
             self.serving().await.map_err(OperatorError::PrimarySilent)
         };
 
-        match tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await {
-            Ok(done) => done?,
-            Err(_) => {
-                let kept = node.registry.manifest().filter(|m| m.term > term).and_then(|m| m.kept.clone());
-                return Err(OperatorError::NotServing { waited: RECOVERY_TIMEOUT, kept: kept.map(|v| v.node_id) });
-            }
-        }
+        let Ok(outcome) = tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await else {
+            let kept = node.registry.manifest().filter(|m| m.term > term).and_then(|m| m.kept.clone());
+            return Err(OperatorError::NotServing { waited: RECOVERY_TIMEOUT, kept: kept.map(|voter| voter.node_id) });
+        };
+        outcome?;
 
         self.unlist(&lost).await.map_err(OperatorError::StillListed)?;
 
@@ -164,11 +162,11 @@ fn add_warnings(node: &Components, lost: &[NodeId], view: &mut ClusterView) {
 
 /// Checks that these nodes can be declared lost, as far as this node knows. The engine checks the rest.
 fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), OperatorError> {
-    let names = || {
-        let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
+    let describe_voters = || {
+        let voters = manifest.voters.iter().map(|voter| voter.node_id.as_str()).collect::<Vec<_>>().join(", ");
         // The cluster also waits for a kept database that is not a voter.
-        let kept = manifest.election_participants().find(|v| !manifest.is_voter(v));
-        let kept = kept.map(|v| format!(", and the cluster needs the log of {}", v.node_id));
+        let kept = manifest.election_participants().find(|voter| !manifest.is_voter(voter));
+        let kept = kept.map(|voter| format!(", and the cluster needs the log of {}", voter.node_id));
         format!("the voters are {voters}{}", kept.unwrap_or_default())
     };
 
@@ -177,22 +175,20 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     }
 
     if lost.is_empty() {
-        return Err(OperatorError::NoneLost { voters: names() });
+        return Err(OperatorError::NoneLost { voters: describe_voters() });
     }
-    let stranger = lost.iter().find(|name| manifest.election_participants().all(|v| v.node_id != **name));
-    if let Some(stranger) = stranger {
-        return Err(OperatorError::NotVoter { node_id: stranger.clone(), voters: names() });
+    let non_voter = lost.iter().find(|name| manifest.election_participants().all(|voter| voter.node_id != **name));
+    if let Some(non_voter) = non_voter {
+        return Err(OperatorError::NotVoter { node_id: non_voter.clone(), voters: describe_voters() });
     }
 
     let connected = node.peers.connected();
-    let there = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).find(|v| {
-        let me = v.node_id == node.config.node_id && v.incarnation == node.registry.me.incarnation;
-        me || connected.iter().any(|r| r.node_id == v.node_id && r.incarnation == v.incarnation)
-    });
-    match there {
-        Some(v) => Err(OperatorError::VoterRuns(v.node_id.clone())),
-        None => Ok(()),
-    }
+    let is_running = |voter: &&Voter| {
+        let is_me = voter.node_id == node.config.node_id && voter.incarnation == node.registry.me.incarnation;
+        is_me || connected.iter().any(|peer| peer.node_id == voter.node_id && peer.incarnation == voter.incarnation)
+    };
+    let running = manifest.election_participants().filter(|voter| lost.contains(&voter.node_id)).find(is_running);
+    running.map_or(Ok(()), |voter| Err(OperatorError::VoterRuns(voter.node_id.clone())))
 }
 
 /// R20: a voter that responds is not lost, even if it is not connected. It may be serving from another copy of the bucket.

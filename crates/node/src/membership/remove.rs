@@ -7,7 +7,7 @@
 //! That lets an operator remove a dead member during an outage of the bucket, and lets the Primary remove itself.
 
 use super::MemberError;
-use super::change::VOTERS_TIMEOUT;
+use super::change::{VOTERS_TIMEOUT, VotingCount};
 use crate::cluster::members::{Member, Members};
 use crate::cluster::wait_until;
 use crate::handle::Node;
@@ -32,9 +32,10 @@ impl Node {
             return Err(MemberError::LastMember);
         }
 
-        let (voting, healthy) = self.count_voting(&draft.members, Some(node_id));
+        let VotingCount { voting, healthy } = self.count_voting(&draft.members, Some(node_id));
         let is_running = is_self || self.is_connected(node_id);
-        if strict && !member.learner && is_running && healthy * 2 <= voting {
+        let would_lack_majority = healthy * 2 <= voting;
+        if strict && !member.learner && is_running && would_lack_majority {
             return Err(MemberError::Unhealthy);
         }
 
@@ -76,15 +77,14 @@ impl Node {
             return Ok(());
         }
 
+        // The vote of one member that is down may outlive that member.
         let is_down = !self.is_connected(node_id);
         if is_down && !self.has_removed_voter(members) {
             return Ok(());
         }
 
-        wait_until(SLOW_BUCKET_TIMEOUT, || {
-            is_taken() || self.components.health.fault().is_some() || !self.is_primary()
-        })
-        .await;
+        let cannot_change_voters = || self.components.health.fault().is_some() || !self.is_primary();
+        wait_until(SLOW_BUCKET_TIMEOUT, || is_taken() || cannot_change_voters()).await;
         if is_taken() { Ok(()) } else { Err(self.why_voters_stay()) }
     }
 
