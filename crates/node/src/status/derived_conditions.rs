@@ -19,13 +19,13 @@ impl Node {
     pub(crate) fn refresh_conditions(&self) {
         let node = &*self.components;
         node.conditions.refresh(|| {
-            let mut found = of_bucket(node);
-            found.extend(of_database(self));
-            found.extend(of_upkeep(node));
-            found.extend(of_limits(node));
-            found.extend(of_voters(node));
-            found.extend(node.probes.occurrences());
-            found
+            let mut occurrences = of_bucket(node);
+            occurrences.extend(of_database(self));
+            occurrences.extend(of_upkeep(node));
+            occurrences.extend(of_limits(node));
+            occurrences.extend(of_voters(node));
+            occurrences.extend(node.probes.occurrences());
+            occurrences
         });
     }
 
@@ -38,22 +38,22 @@ impl Node {
 }
 
 fn of_bucket(node: &Components) -> Found {
-    let mut found = node.bucket_checker.problems();
+    let mut occurrences = node.bucket_checker.problems();
     if let Some(fault) = node.health.fault() {
-        found.push((Kind::BucketUnavailable, Occurrence::new("bucket", fault)));
+        occurrences.push((Kind::BucketUnavailable, Occurrence::new("bucket", fault)));
     }
 
-    // The other nodes would only repeat it.
+    // Only the Primary reports a pending move, because the other nodes would only repeat it.
     if node.driver.role().is_primary()
         && let Some(destination) = node.registry.pending_move()
     {
         let message = format!("the cluster moves to {} once a voter starts with that bucket", destination.url);
-        found.push((Kind::BucketMovePending, Occurrence::new("bucket", message)));
+        occurrences.push((Kind::BucketMovePending, Occurrence::new("bucket", message)));
     }
 
     if !node.registry.is_registered() {
         let message = "the node started from its disk, and uploads nothing until it has registered in the bucket";
-        found.push((Kind::NodeUnregistered, Occurrence::new("bucket", message)));
+        occurrences.push((Kind::NodeUnregistered, Occurrence::new("bucket", message)));
     }
 
     // A cluster that is still forming may have no data key yet.
@@ -62,19 +62,19 @@ fn of_bucket(node: &Components) -> Found {
         let cause = registry.conversion_obstacle().or_else(|| registry.conversion.failure.lock().clone());
         let cause = cause.unwrap_or_else(|| "the Primary has yet to turn encryption on".to_owned());
         let message = format!("wrapping keys are configured, but the cluster does not encrypt: {cause}");
-        found.push((Kind::EncryptionOff, Occurrence::new("bucket", message)));
+        occurrences.push((Kind::EncryptionOff, Occurrence::new("bucket", message)));
     }
 
     if let Some(defect) = node.object_log.bucket().known_defect() {
         let message = format!("{defect}, so a failover can lose writes, and no node can start without its disk");
-        found.push((Kind::StoreUnsafe, Occurrence::new("bucket", message)));
+        occurrences.push((Kind::StoreUnsafe, Occurrence::new("bucket", message)));
     }
 
     if node.metrics.store.is_credentials_renewal_failing() {
         let message = "the node cannot refresh its credentials for the bucket";
-        found.push((Kind::CredentialsRenewalFailing, Occurrence::new("bucket", message)));
+        occurrences.push((Kind::CredentialsRenewalFailing, Occurrence::new("bucket", message)));
     }
-    found
+    occurrences
 }
 
 /// The background work that is retried, and that no client waits for.
@@ -87,68 +87,68 @@ fn of_upkeep(node: &Components) -> Found {
         ("index cache", "cannot update the index cache", node.index_cache_error.get()),
     ];
 
-    let mut found = Vec::new();
+    let mut occurrences = Vec::new();
     for (subject, failure, error) in on_disk {
         let Some(error) = error else { continue };
-        found.push((Kind::DiskUpkeepFailing, Occurrence::new(subject, format!("{failure}: {error}"))));
+        occurrences.push((Kind::DiskUpkeepFailing, Occurrence::new(subject, format!("{failure}: {error}"))));
     }
 
     if let Some(blockage) = readers.checkpoint_blockage() {
-        found.push((Kind::CheckpointBlocked, Occurrence::new("database", blockage)));
+        occurrences.push((Kind::CheckpointBlocked, Occurrence::new("database", blockage)));
     }
 
     if let Some(error) = node.bucket_checker.snapshotter.errors.first() {
         let message = format!("background work on the bucket has failed: {error}");
-        found.push((Kind::BucketUpkeepFailing, Occurrence::new("bucket", message)));
+        occurrences.push((Kind::BucketUpkeepFailing, Occurrence::new("bucket", message)));
     }
     if let Some(error) = node.refill_error.get() {
         let message = format!("this node cannot compare, refill or move the bucket: {error}");
-        found.push((Kind::BucketUpkeepFailing, Occurrence::new("refill", message)));
+        occurrences.push((Kind::BucketUpkeepFailing, Occurrence::new("refill", message)));
     }
-    found
+    occurrences
 }
 
 fn of_database(node: &Node) -> Found {
     let components = &*node.components;
-    let mut found = node.integrity_status().problems();
+    let mut occurrences = node.integrity_status().problems();
     if let Some(damage) = damage(node) {
-        found.push((Kind::DatabaseDamaged, Occurrence::new("database", damage)));
+        occurrences.push((Kind::DatabaseDamaged, Occurrence::new("database", damage)));
     }
 
     let write_fault = components.metrics.local_fault().map(|fault| format!("local database: {fault}"));
     let load_fault = components.health.faults.of_local_database();
     if let Some(full) = write_fault.or(load_fault).or(full_disk(components)) {
-        found.push((Kind::DiskFull, Occurrence::new("data directory", full)));
+        occurrences.push((Kind::DiskFull, Occurrence::new("data directory", full)));
     }
 
     if let Some(message) = components.state.stall.hung_disk() {
-        found.push((Kind::DiskHangs, Occurrence::new("data directory", message)));
+        occurrences.push((Kind::DiskHangs, Occurrence::new("data directory", message)));
     }
 
     let refusal = node.refuses_writes().then_some("it stores no writes");
     if let Some(reason) = node.stall().or(refusal) {
-        found.push((Kind::NodeStalled, Occurrence::new("database", format!("local database: {reason}"))));
+        occurrences.push((Kind::NodeStalled, Occurrence::new("database", format!("local database: {reason}"))));
     }
-    found
+    occurrences
 }
 
 fn of_limits(node: &Components) -> Found {
-    let mut found = Vec::new();
+    let mut occurrences = Vec::new();
     let alarms = node.state.store.read().alarms();
     for (member_id, kind) in alarms {
-        found.push((Kind::AlarmActive, alarm(node, member_id, kind)));
+        occurrences.push((Kind::AlarmActive, alarm(node, member_id, kind)));
     }
 
     for pattern in node.log_thread.overdraft.refusing() {
         let message = quota_refusal(&pattern, &node.config.node_id);
-        found.push((Kind::QuotaRefusing, Occurrence::new(pattern, message)));
+        occurrences.push((Kind::QuotaRefusing, Occurrence::new(pattern, message)));
     }
 
     if node.peers.get().is_some_and(Peers::is_full) {
         let message = "this node has met too many node IDs, and connects to no new node";
-        found.push((Kind::PeerLimitReached, Occurrence::new("peers", message)));
+        occurrences.push((Kind::PeerLimitReached, Occurrence::new("peers", message)));
     }
-    found
+    occurrences
 }
 
 fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Occurrence {
@@ -170,34 +170,34 @@ fn quota_refusal(pattern: &str, node: &NodeId) -> String {
 }
 
 fn of_voters(node: &Components) -> Found {
-    let mut found = Vec::new();
+    let mut occurrences = Vec::new();
     if let Some((explanation, _)) = node.driver.quorum_lost() {
-        found.push((Kind::QuorumLost, Occurrence::new("cluster", explanation)));
+        occurrences.push((Kind::QuorumLost, Occurrence::new("cluster", explanation)));
     }
 
     // A node that leaves expects to lose its Primary and its peers.
     if node.host.is_stopping() {
-        return found;
+        return occurrences;
     }
 
     let role = node.driver.role();
     if !role.has_leader() {
-        found.push((Kind::PrimaryMissing, Occurrence::new("cluster", "no Primary: writes are blocked")));
+        occurrences.push((Kind::PrimaryMissing, Occurrence::new("cluster", "no Primary: writes are blocked")));
     }
     if role.is_primary() && node.driver.status().quorum_late {
-        found.push((Kind::QuorumLate, Occurrence::new("cluster", QUORUM_LATE)));
+        occurrences.push((Kind::QuorumLate, Occurrence::new("cluster", QUORUM_LATE)));
     }
 
     for voter in disconnected_voters(node) {
         let message = format!("voter {voter} is not connected to this node");
-        found.push((Kind::VoterDisconnected, Occurrence::new(voter.as_str(), message)));
+        occurrences.push((Kind::VoterDisconnected, Occurrence::new(voter.as_str(), message)));
     }
     for voter in voters_with_new_database(node) {
         let message =
             format!("voter {voter} has a new database: it cannot vote until it has caught up with the Primary");
-        found.push((Kind::VoterDatabaseLost, Occurrence::new(voter.as_str(), message)));
+        occurrences.push((Kind::VoterDatabaseLost, Occurrence::new(voter.as_str(), message)));
     }
-    found
+    occurrences
 }
 
 /// The running voters whose database is not the one that holds their vote (R11).

@@ -95,8 +95,8 @@ impl Node {
         let fault = metrics.local_fault().map(|e| format!("local database: {e}"));
         let bucket_missed = self.bucket_missed();
         let fault = fault.or_else(|| bucket_missed.clone());
-        let lost = node.driver.quorum_lost();
-        let fault = fault.or_else(|| lost.as_ref().map(|(text, _)| text.clone()));
+        let quorum_lost = node.driver.quorum_lost();
+        let fault = fault.or_else(|| quorum_lost.as_ref().map(|(text, _)| text.clone()));
         let fault = fault.or_else(|| self.migration_refusal());
         let fault = fault.or_else(|| self.stall().map(|reason| format!("local database: {reason}")));
         let fault = fault.or_else(|| self.refuses_writes().then(|| "local database: it stores no writes".to_owned()));
@@ -116,9 +116,9 @@ impl Node {
             keys: store.live_key_count() as u64,
             leases: store.lease_count() as u64,
             unready: if stopping { Some(STOPPING.into()) } else { fault },
-            missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
+            missing_voters: quorum_lost.as_ref().map_or(0, |(_, missing)| *missing),
             bucket_missed,
-            quorum_lost: lost.map(|(text, _)| text),
+            quorum_lost: quorum_lost.map(|(text, _)| text),
         }
     }
 

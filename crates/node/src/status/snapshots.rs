@@ -43,25 +43,25 @@ pub(super) struct SnapshotList {
 /// `None` until the first listing completes.
 pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<SnapshotSeen>>> {
     let list = &node.status_cache.snapshots;
-    let due = {
+    let is_due = {
         let mut listed_at = list.listed_at.lock();
-        let due = listed_at.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
-        if due {
+        let is_due = listed_at.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
+        if is_due {
             *listed_at = Some(Instant::now());
         }
-        due
+        is_due
     };
 
-    if due {
+    if is_due {
         let mut updates = list.snapshots.subscribe();
         let task_node = node.clone();
         node.host.spawn("a look at the snapshots", async move {
             tokio::select! {
                 biased;
                 () = task_node.host.wait_ended() => {}
-                found = newest(&task_node) => match found {
-                    Ok(found) => {
-                        task_node.status_cache.snapshots.snapshots.send_replace(Some(Arc::new(found)));
+                listed = newest(&task_node) => match listed {
+                    Ok(listed) => {
+                        task_node.status_cache.snapshots.snapshots.send_replace(Some(Arc::new(listed)));
                     }
                     // The status page reports the bucket's health, and the components that need the bucket log its
                     // failures.

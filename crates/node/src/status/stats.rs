@@ -128,22 +128,23 @@ impl Node {
         let node = &self.components;
         let status = node.driver.status();
         let members = node.registry.members();
-        let registered = status.nodes.iter().filter(|n| !n.node.stopped && !members.is_removed(&n.node.node_id));
+        let registered =
+            status.nodes.iter().filter(|peer| !peer.node.stopped && !members.is_removed(&peer.node.node_id));
 
-        let leads = matches!(status.role, Role::Primary | Role::HandingOver);
-        let acting = if leads { node.driver.role().acting() } else { None };
+        let is_primary = matches!(status.role, Role::Primary | Role::HandingOver);
+        let acting = if is_primary { node.driver.role().acting() } else { None };
         let primary = acting.map(|primary| {
-            let others = registered.clone().filter(|n| n.node.node_id != node.config.node_id);
-            let replicas = others.map(|n| ReplicaStats {
-                node_id: n.node.node_id.clone(),
-                name: members.name(&n.node.node_id).to_owned(),
-                lag: n.held.map(|held| Lag {
+            let others = registered.clone().filter(|peer| peer.node.node_id != node.config.node_id);
+            let replicas = others.map(|peer| ReplicaStats {
+                node_id: peer.node.node_id.clone(),
+                name: members.name(&peer.node.node_id).to_owned(),
+                lag: peer.held.map(|held| Lag {
                     entries: status.end.0.saturating_sub(held.0),
                     bytes: primary.window.bytes_after(held),
                     behind: held < status.committed,
                 }),
-                healthy: n.healthy,
-                silent_for: n.silent_for.map(Duration::from_millis),
+                healthy: peer.healthy,
+                silent_for: peer.silent_for.map(Duration::from_millis),
             });
             PrimaryStats {
                 path: primary.write_path(),
@@ -156,7 +157,7 @@ impl Node {
 
         let elector = status.is_elector.then(|| ElectorStats {
             registered: registered.clone().count(),
-            healthy: registered.filter(|n| n.healthy).count(),
+            healthy: registered.filter(|peer| peer.healthy).count(),
         });
 
         let peers = node.peers.get().map(Peers::traffic).unwrap_or_default().into_iter();
@@ -166,7 +167,7 @@ impl Node {
             round_trips: node.metrics.round_trips(&node_id),
         });
 
-        let follows = status.role == Role::Replica && status.primary_ready;
+        let follows_primary = status.role == Role::Replica && status.primary_ready;
         let since = |at| Duration::from_millis(boot_millis().saturating_sub(at));
         NodeStats {
             health: self.health(),
@@ -174,7 +175,7 @@ impl Node {
             quorum: status.manifest.as_ref().map_or(node.config.quorum, |m| m.quorum),
             primary,
             elector,
-            receipt_age: if follows { node.streams.receipt_sent_at().map(since) } else { None },
+            receipt_age: if follows_primary { node.streams.receipt_sent_at().map(since) } else { None },
             peers: peers.collect(),
             certificates: node.peers.get().and_then(Peers::certificate_expiry),
         }

@@ -113,22 +113,25 @@ impl Node {
         let elections = self.elections();
         let is_delegated = self.elects_without_bucket();
 
+        // Unless the voters elect by themselves, a voter also needs the bucket.
+        let is_unfit = |report: &NodeHealth| report.unfit.is_some() || (report.bucket_fault.is_some() && !is_delegated);
+
         let mut healthy = BTreeSet::new();
         let mut unreported = BTreeSet::new();
         let mut responding = 0;
         for (node, progress) in cluster.nodes.iter().zip(&status_view.progress) {
-            let votes = node.votes_with.is_some() && node.votes_with == node.database;
+            let holds_vote = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.
             let lags = progress.and_then(|progress| progress.lag).is_some_and(|lag| lag > LAG_ENTRIES_MAX);
-            responding += usize::from(votes && node.answers);
-            if !votes || !node.answers || lags {
+            responding += usize::from(holds_vote && node.answers);
+            if !holds_vote || !node.answers || lags {
                 continue;
             }
 
             match health.get(&node.node_id) {
-                Some(report) if report.unfit.is_some() || (report.bucket_fault.is_some() && !is_delegated) => {}
+                Some(report) if is_unfit(report) => {}
                 Some(_) => healthy.extend([node.node_id.clone()]),
-                // It may have a full disk.
+                // A voter that made no report may have a full disk.
                 None => unreported.extend([node.node_id.clone()]),
             }
         }
@@ -145,12 +148,12 @@ impl Node {
         let needed = needed(rule, has_bucket, is_delegated, responding);
 
         let is_serving = cluster.primary.is_some() && cluster.quorum_lost.is_none();
-        let of_primary = cluster.primary.as_ref().and_then(|primary| health.get(primary)?.voters.as_ref());
+        let primary_voters = cluster.primary.as_ref().and_then(|primary| health.get(primary)?.voters.as_ref());
         Tolerance {
             healthy,
             unreported,
             needed: if is_serving { needed } else { None },
-            is_confirmed: of_primary == Some(&voters),
+            is_confirmed: primary_voters == Some(&voters),
         }
     }
 }

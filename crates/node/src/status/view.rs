@@ -109,49 +109,44 @@ impl Node {
     /// Returns a summary of the cluster.
     pub async fn status_view(&self) -> StatusView {
         let node = &self.components;
-        let (snapshots, primary) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
-        let primary = primary.as_ref();
+        let (snapshots, primary_view) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
+        let primary_view = primary_view.as_ref();
 
-        let _looking = node.status_cache.reading.lock().await;
+        let _reading = node.status_cache.reading.lock().await;
         let members = current_members(node).await;
         let status = node.driver.status();
         let mut cluster = self.view_of(&members, &status).await;
-        let verdict = verdict_of(node, primary).state;
+        let verdict = verdict_of(node, primary_view).state;
         cluster.survives = node.bucket_checker.durability(verdict).unwrap_or_default();
 
+        // The Primary knows the other nodes' progress better than this node does.
         let names: Vec<&NodeId> = cluster.nodes.iter().map(|view| &view.node_id).collect();
         let mut progress = progress_of(node, &status, cluster.primary.as_ref(), &names).await;
         for (name, progress) in names.into_iter().zip(&mut progress).filter(|(name, _)| **name != cluster.seen_by) {
-            *progress = primary.and_then(|view| view.progress(name)).or(*progress);
+            *progress = primary_view.and_then(|view| view.progress(name)).or(*progress);
         }
 
         let mut elections = node.driver.elections();
         for seen in elections.iter_mut().filter(|seen| seen.why.is_none()) {
-            seen.why = primary.and_then(|view| view.election_cause(seen.term));
+            seen.why = primary_view.and_then(|view| view.election_cause(seen.term));
         }
 
-        let logged = node.local.uploaded();
+        let uploaded = node.local.uploaded();
         let keys = node.state.store.read().live_key_count() as u64;
+        let is_primary = node.driver.role().primary().is_some();
+        let last_restorable = Restorable::of(node).or_else(|| primary_view?.restorable());
         StatusView {
             progress,
             committed: status.committed,
-            quorum_late: node
-                .driver
-                .role()
-                .primary()
-                .map(|_| status.quorum_late)
-                .or(primary.map(PrimaryView::quorum_late)),
+            quorum_late: if is_primary { Some(status.quorum_late) } else { primary_view.map(PrimaryView::quorum_late) },
             elections,
             bucket: BucketView {
                 answered: status.bucket_age.map(Duration::from_millis),
-                last_index: logged.last_index,
-                revision: logged.revision,
+                last_index: uploaded.last_index,
+                revision: uploaded.revision,
                 snapshots,
-                restorable: {
-                    let last_known = Restorable::of(node).or_else(|| primary?.restorable());
-                    if verdict == RestoreState::Unrestorable { None } else { last_known }
-                },
-                damage: node.bucket_checker.status().damage.or_else(|| primary?.bucket_damage()),
+                restorable: if verdict == RestoreState::Unrestorable { None } else { last_restorable },
+                damage: node.bucket_checker.status().damage.or_else(|| primary_view?.bucket_damage()),
             },
             keys,
             cluster,

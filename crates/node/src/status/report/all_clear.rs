@@ -91,8 +91,8 @@ impl ClusterStatus {
             }
         }
 
-        let others = self.nodes.iter().filter(|node| node.name != id && node.is_healthy()).count();
-        let keeps_serving = self.cluster.needed_voters.is_some_and(|needed| others >= needed);
+        let healthy_others = self.nodes.iter().filter(|node| node.name != id && node.is_healthy()).count();
+        let keeps_serving = self.cluster.needed_voters.is_some_and(|needed| healthy_others >= needed);
         if !keeps_serving {
             return Err(NoAllClear::VoterNeeded);
         }
