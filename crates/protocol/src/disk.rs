@@ -2,6 +2,7 @@
 
 use crate::command::Report;
 use crate::config::Millis;
+use crate::election::transfer::TransferCause;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::outbox::Outbox;
@@ -48,25 +49,18 @@ impl Disk {
         self.task = task;
     }
 
-    /// Whether the disk has been full for too long, and whether it has stalled. `op` is the oldest pending operation.
-    fn check(
-        &mut self,
-        now: Millis,
-        op: Option<LocalSeq>,
-        heartbeat_interval: Millis,
-        outbox: &mut Outbox,
-    ) -> (bool, bool) {
-        let unseen = now.saturating_sub(std::mem::replace(&mut self.ticked, now));
-        if unseen > PROCESS_PAUSE_MIN.max(heartbeat_interval)
+    /// Returns whether the disk has stalled, and reports when that changes. `op` is the oldest pending operation.
+    fn detect_stall(&mut self, now: Millis, op: Option<LocalSeq>, heartbeat: Millis, outbox: &mut Outbox) -> bool {
+        let tick_gap = now.saturating_sub(std::mem::replace(&mut self.ticked, now));
+        if tick_gap > PROCESS_PAUSE_MIN.max(heartbeat)
             && let Some((_, since)) = &mut self.pending
         {
-            *since = since.saturating_add(unseen).min(now);
+            *since = since.saturating_add(tick_gap).min(now);
         }
         let pending = self.task.map(Work::Task).or(op.map(Work::Op));
         if pending != self.pending.map(|(work, _)| work) {
             self.pending = pending.map(|work| (work, now));
         }
-        let full = self.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
         let stalled = self.pending.is_some_and(|(_, since)| now.saturating_sub(since) >= STALL_TIMEOUT);
         if self.stalled.is_some() && self.stalled != pending {
             self.stalled = None;
@@ -76,7 +70,7 @@ impl Disk {
             self.stalled = pending;
             outbox.report(Report::DiskHangs(true));
         }
-        (full, stalled)
+        stalled
     }
 }
 
@@ -88,7 +82,8 @@ impl Engine {
     pub(crate) fn tick_disk(&mut self) {
         let now = self.now;
         let interval = self.config.settings.heartbeat_interval;
-        let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);
+        let full = self.disk.full.is_some_and(|since| now.saturating_sub(since) >= FULL_MAX);
+        let stalled = self.disk.detect_stall(now, self.log.first_pending(), interval, &mut self.outbox);
         let Some(primary) = &mut self.primary else { return };
         primary.delegating.cannot_promise = stalled && primary.manifest.voters.len() == 2;
         if !full && !stalled {
@@ -97,9 +92,9 @@ impl Engine {
 
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
-            let stuck = full || primary.replicates();
-            let followed = !primary.streams.is_empty() || !primary.waiting_hellos.is_empty();
-            if stuck && followed {
+            let is_takeover_stuck = full || primary.replicates();
+            let has_replicas = !primary.streams.is_empty() || !primary.waiting_hellos.is_empty();
+            if is_takeover_stuck && has_replicas {
                 // The Elector notices that no takeover is in progress, and elects another node.
                 self.step_down();
             }
@@ -120,6 +115,6 @@ impl Engine {
         // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
         self.disk.pending = self.disk.pending.map(|(work, _)| (work, now));
-        self.start_transfer(None, false);
+        self.start_transfer(None, TransferCause::Automatic);
     }
 }

@@ -362,15 +362,16 @@ impl Engine {
         }
     }
 
+    /// Passes a read of the manifest to whatever requested it. A plain refresh resumes the work that waits for one.
     fn on_manifest_read(&mut self, purpose: Purpose, read: ManifestRead) {
         match purpose {
             Purpose::ChangeRead(nonce) => self.on_change_read(nonce, read),
             Purpose::ElectionRead(election) => self.on_election_read(election, read),
             Purpose::ReadConfirmation { term, covers, sent } => {
-                let found = read.manifest().cloned();
+                let manifest = read.manifest().cloned();
                 self.observe_read(read);
                 if let Some(mut handler) = self.read_handler() {
-                    handler.on_manifest_confirmation(term, covers, sent, found.as_ref());
+                    handler.on_manifest_confirmation(term, covers, sent, manifest.as_ref());
                 }
             }
             _ => {

@@ -212,12 +212,13 @@ impl Engine {
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
             self.step_down();
         }
+        // The manifest refutes any report of a later term, for which uploads were paused.
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
             primary.uploads_paused_until = 0;
         }
-        let mine = names_this_process(&primary, self.lifecycle.last_led, &self.config);
+        let is_elected = names_this_process(&primary, self.lifecycle.last_led, &self.config);
         // R2: a term below the promise must not start.
-        if mine && self.primary.is_none() && term > self.lifecycle.last_led && self.log.promised() <= term {
+        if is_elected && self.primary.is_none() && term > self.lifecycle.last_led && self.log.promised() <= term {
             self.take_over();
         }
         self.observe_primary(term, primary);

@@ -109,8 +109,8 @@ impl Engine {
 
     /// This node's current view of the cluster.
     pub fn status(&self, now: Millis) -> Status {
-        let silence = self.config.heartbeat_timeout();
-        let healthy = self.failover.peers.healthy(now.max(self.now), silence);
+        let timeout = self.config.heartbeat_timeout();
+        let healthy_peers = self.failover.peers.healthy(now.max(self.now), timeout);
         let role = match &self.primary {
             None => Role::Replica,
             Some(primary) if !primary.serves() => Role::TakingOver,
@@ -121,18 +121,16 @@ impl Engine {
         let nodes = self.nodes.iter().map(|node| {
             let voter = Voter { node_id: node.node_id.clone(), incarnation: node.incarnation };
             let streams = self.primary.iter().flat_map(|p| p.streams.values());
-            let heard = streams.filter(|r| r.process.node_id == node.node_id).map(|r| r.last_heard).max();
-            let silent_for = heard.map(|at| now.saturating_sub(at));
+            let last_heard = streams.filter(|r| r.process.node_id == node.node_id).map(|r| r.last_heard).max();
+            let silent_for = last_heard.map(|at| now.saturating_sub(at));
+            let is_heard = silent_for.is_some_and(|silent| silent <= timeout) || healthy_peers.contains(&node.node_id);
+            let last_report = self.failover.peers.report_of(&node.node_id);
+            let fresh_report = last_report.filter(|(_, at)| now.saturating_sub(*at) <= timeout);
             NodeStatus {
-                healthy: node.node_id == self.config.me.node_id
-                    || silent_for.is_some_and(|silent| silent <= silence)
-                    || healthy.contains(&node.node_id),
+                healthy: node.node_id == self.config.me.node_id || is_heard,
                 silent_for,
                 voter: self.manifest.latest().is_some_and(|m| m.is_voter(&voter)),
-                reported: self.failover.peers.report_of(&node.node_id).and_then(|(report, at)| {
-                    (now.saturating_sub(*at) <= silence && report.process.incarnation == node.incarnation)
-                        .then_some(report.end)
-                }),
+                reported: fresh_report.and_then(|(r, _)| (r.process.incarnation == node.incarnation).then_some(r.end)),
                 held: tracker.and_then(|t| t.durable_index_of(&voter)),
                 node: node.clone(),
             }

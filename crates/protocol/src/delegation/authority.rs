@@ -5,6 +5,7 @@ use super::{Delegation, DelegationMessage, Delegations, Elections};
 use crate::bucket_health::BucketHealth;
 use crate::command::Command;
 use crate::config::{Config, Millis};
+use crate::election::transfer::TransferCause;
 use crate::engine::Engine;
 use crate::lifecycle::Lifecycle;
 use crate::manifest_view::ManifestView;
@@ -138,6 +139,7 @@ struct AuthorityHandler<'a> {
 }
 
 impl AuthorityHandler<'_> {
+    /// Delegates elections once the conditions of R15 hold, and revokes that if the bucket must break a tie (R16).
     fn tick(&mut self) {
         let now = self.now;
         let has_quorum = self.primary.has_connected_quorum(self.now, self.config);
@@ -178,6 +180,7 @@ impl AuthorityHandler<'_> {
             && !self.lifecycle.writes_paused()
     }
 
+    /// R15: a delegation needs a log that ends in an entry of this Primary's term, or that has always been empty.
     fn has_own_entry(&self) -> bool {
         let was_recovered = self.primary.manifest.recovered.is_some();
         rules::has_own_entry(self.log.end(), self.primary.term, was_recovered)
@@ -405,7 +408,7 @@ impl Engine {
         if handler.finish_revocation() {
             self.on_revoked();
         } else if is_cut_off && reaches_bucket && !self.lifecycle.is_stepping_down() {
-            self.start_transfer(Some(&voter.node_id), false);
+            self.start_transfer(Some(&voter.node_id), TransferCause::Automatic);
         }
     }
 

@@ -35,7 +35,7 @@ impl Engine {
 
     /// The term and number of the delegation under which the voters can elect without the bucket, if there is one.
     pub fn delegation_in_force(&self) -> Option<(Term, u64)> {
-        self.delegation().map(|_| self.delegations.record.place())
+        self.delegation().map(|_| self.delegations.record.rank())
     }
 
     /// Whether this node would still have its newest record after a crash.

@@ -124,7 +124,7 @@ pub struct DelegationRecord {
 }
 
 impl DelegationRecord {
-    fn place(&self) -> (Term, u64) {
+    fn rank(&self) -> (Term, u64) {
         (self.term, self.number)
     }
 }
@@ -322,11 +322,11 @@ impl Engine {
         delegation.config_version > known.config_version && delegation.voters != known.voters
     }
 
-    fn on_bucket_request(&mut self, from: NodeId, record: DelegationRecord) {
-        let place = record.place();
+    fn on_store_request(&mut self, from: NodeId, record: DelegationRecord) {
+        let rank = record.rank();
         let moves = record.moves();
         // A Primary that cannot upload repeats its record, to find a voter that can.
-        if place == self.delegations.record.place() {
+        if rank == self.delegations.record.rank() {
             self.bucket.seek_write_evidence(self.now);
         } else if self.announces_other_voters(&record) {
             // A new voter is ready only once its manifest names it, and the periodic read may be seconds away.
@@ -334,21 +334,21 @@ impl Engine {
         }
         self.merge_record(record);
 
-        let own = &self.delegations.record;
-        if place == own.place() {
+        let stored = &self.delegations.record;
+        if rank == stored.rank() {
             self.delegations.requester = Some(from);
             self.report_record_stored();
-        } else if place < own.place() && moves > own.moves() {
+        } else if rank < stored.rank() && moves > stored.moves() {
             // R31: the sender holds a move that was undone, and would refuse every Elector.
-            self.outbox.send(&from, DelegationMessage::Store(own.clone()));
+            self.outbox.send(&from, DelegationMessage::Store(stored.clone()));
         }
     }
 
     pub(crate) fn on_delegation_message(&mut self, from: NodeId, message: DelegationMessage) {
         match message {
-            DelegationMessage::Store(record) => self.on_bucket_request(from, record),
+            DelegationMessage::Store(record) => self.on_store_request(from, record),
             DelegationMessage::Stored { term, number, incarnation, reaches_bucket } => {
-                if (term, number) == self.delegations.record.place() {
+                if (term, number) == self.delegations.record.rank() {
                     self.on_record_stored(Voter { node_id: from, incarnation }, reaches_bucket);
                 }
             }

@@ -45,9 +45,15 @@ struct Round {
     since: Millis,
     retry_at: Millis,
     backoff: Millis,
-    /// Whether each voter has lost the Primary, and when it responded.
-    responses: BTreeMap<Voter, (bool, Millis)>,
+    responses: BTreeMap<Voter, Response>,
     quorum_since: Option<Millis>,
+}
+
+/// A voter's latest response to a poll.
+#[derive(Debug)]
+struct Response {
+    has_lost_primary: bool,
+    at: Millis,
 }
 
 impl Poll {
@@ -99,6 +105,7 @@ pub(crate) struct PollHandler<'a> {
 }
 
 impl PollHandler<'_> {
+    /// What this node knows of the Primary, which may be this process.
     fn primary_state(&mut self) -> PrimaryState {
         let now = self.now;
         let timeout = self.config.heartbeat_timeout();
@@ -106,17 +113,18 @@ impl PollHandler<'_> {
         if let Some(stream) = self.replica.stream.as_ref().filter(|stream| stream.welcomed) {
             self.poll.hear(stream.term, stream.last_heard, promised);
         }
-        let own = self.primary.filter(|primary| primary.term >= promised);
-        if let Some(primary) = own.filter(|primary| primary.replicates()) {
+        let as_primary = self.primary.filter(|primary| primary.term >= promised);
+        if let Some(primary) = as_primary.filter(|primary| primary.replicates()) {
             return PrimaryState::Heard(primary.term, self.config.me.clone());
         }
-        let awaits = self.poll.awaited.as_ref().is_some_and(|(node, until)| now < *until && !self.peers.is_down(node));
-        if self.is_electing || awaits || own.is_some_and(|primary| now < primary.since + timeout) {
+        let is_awaited = |(node, until): &(NodeId, Millis)| now < *until && !self.peers.is_down(node);
+        let is_taking_over = as_primary.is_some_and(|primary| now < primary.since + timeout);
+        if self.is_electing || self.poll.awaited.as_ref().is_some_and(is_awaited) || is_taking_over {
             return PrimaryState::Electing;
         }
         match (&self.replica.target, self.poll.heard) {
-            (Some((term, process)), Some((heard, at)))
-                if heard == *term
+            (Some((term, process)), Some((heard_term, at)))
+                if heard_term == *term
                     && *term >= promised
                     && now <= at + timeout
                     && process.node_id != self.config.me.node_id
@@ -166,7 +174,7 @@ impl PollHandler<'_> {
     fn poll_voters(&mut self, delegation: &Delegation) -> bool {
         let now = self.now;
         let me = self.config.me.voter();
-        let turn = self.turn(delegation);
+        let turn_delay = self.turn(delegation);
         let others = || delegation.voters.iter().filter(|voter| voter.node_id != me.node_id);
         let round = self.poll.round.get_or_insert_with(|| Round {
             since: now,
@@ -186,26 +194,26 @@ impl PollHandler<'_> {
         }
 
         // This node has lost the Primary too. Only fresh responses from connected voters count.
-        round.responses.insert(me.clone(), (true, now));
-        round.responses.retain(|voter, (_, at)| {
+        round.responses.insert(me.clone(), Response { has_lost_primary: true, at: now });
+        round.responses.retain(|voter, response| {
             delegation.voters.contains(voter)
-                && now <= *at + self.config.heartbeat_timeout()
+                && now <= response.at + self.config.heartbeat_timeout()
                 && !self.peers.is_down(&voter.node_id)
         });
 
-        let lost = round.responses.values().filter(|(is_lost, _)| *is_lost).count();
-        if lost < votes_needed(delegation.rule()) {
+        let votes = round.responses.values().filter(|response| response.has_lost_primary).count();
+        if votes < votes_needed(delegation.rule()) {
             let may_respond =
                 |voter: &Voter| !round.responses.contains_key(voter) && !self.peers.is_down(&voter.node_id);
-            let is_settled = !others().any(may_respond) || now >= round.since + RESPONSE_WAIT;
-            let all_lost_primary = lost == round.responses.len();
-            self.poll.too_few = (is_settled && all_lost_primary).then_some(lost);
+            let is_poll_over = !others().any(may_respond) || now >= round.since + RESPONSE_WAIT;
+            let all_lost_primary = votes == round.responses.len();
+            self.poll.too_few = (is_poll_over && all_lost_primary).then_some(votes);
             round.quorum_since = None;
             return false;
         }
 
         self.poll.too_few = None;
-        let due = (*round.quorum_since.get_or_insert(now) + turn).max(self.poll.not_before);
+        let due = (*round.quorum_since.get_or_insert(now) + turn_delay).max(self.poll.not_before);
         if now < due {
             self.outbox.push(Command::Wake(due));
         }
@@ -279,7 +287,8 @@ impl Engine {
 
     pub(super) fn on_polled(&mut self, voter: Voter, state: PrimaryState) {
         if let Some(round) = &mut self.failover.poll.round {
-            round.responses.insert(voter.clone(), (state == PrimaryState::Lost, self.now));
+            let response = Response { has_lost_primary: state == PrimaryState::Lost, at: self.now };
+            round.responses.insert(voter.clone(), response);
         }
         if let PrimaryState::Heard(term, primary) = state {
             // Only the Primary's own response counts as hearing it. Otherwise the voters could keep it alive by hearsay.

@@ -21,6 +21,7 @@ enum Decision {
 }
 
 impl Engine {
+    /// Handles a voter's request to *rest*, which is to stop and keep its vote.
     pub(super) fn on_rest(&mut self, process: ProcessId) {
         let Some(primary) = self.primary.as_deref().filter(|primary| primary.phase == Phase::Ready) else { return };
         let decision = self.decide_rest(primary, &process.voter());
@@ -50,13 +51,14 @@ impl Engine {
         self.on_leave(process.node_id.clone(), process);
     }
 
+    /// A voter may rest if the other voters that follow this Primary could elect a successor without it.
     fn decide_rest(&self, primary: &Primary, voter: &Voter) -> Decision {
-        let is_going = primary.leaving.contains(voter)
+        let is_losing_vote = primary.leaving.contains(voter)
             || primary.removing.contains(&voter.node_id)
             || self.nodes.is_held_learner(&voter.node_id)
             || self.nodes.is_vote_withheld(&voter.node_id);
-        let is_settled = self.has_delegated() && primary.change.is_none() && !self.lifecycle.is_stopping();
-        if is_going || !is_settled || !primary.manifest.is_voter(voter) {
+        let keeps_delegating = self.has_delegated() && primary.change.is_none() && !self.lifecycle.is_stopping();
+        if is_losing_vote || !keeps_delegating || !primary.manifest.is_voter(voter) {
             return Decision::Deny;
         }
         let timeout = self.config.heartbeat_timeout();

@@ -56,7 +56,7 @@ pub(super) fn supersedes(record: &DelegationRecord, stored: &DelegationRecord) -
     if is_mutant(Mutant::RevocationForgotten) && record.delegation.is_some() {
         return record != stored;
     }
-    record.place() > stored.place()
+    record.rank() > stored.rank()
 }
 
 /// R16: a Primary revokes only once the bucket has passed a test, because elections then depend on it.

@@ -127,40 +127,42 @@ impl Engine {
     pub(crate) fn announce_term(&mut self) {
         let is_swapping = self.outbox.in_flight(|purpose| matches!(purpose, Purpose::Announce(_)));
         let may_swap = !is_swapping && !self.promised_later_term();
-        let (Some(primary), Some(known)) = (&mut self.primary, self.manifest.latest()) else { return };
+        let (Some(primary), Some(stored)) = (&mut self.primary, self.manifest.latest()) else { return };
         let Seal::Announcing { failed_at } = primary.seal else { return };
-        if known.term == primary.term && known.primary == self.config.me {
-            primary.manifest = known.clone();
+        if stored.term == primary.term && stored.primary == self.config.me {
+            primary.manifest = stored.clone();
             return primary.load_object_log(&mut self.outbox);
         }
-        if !may_swap || failed_at.is_some_and(|at| self.now < at + ANNOUNCE_RETRY || !self.manifest.confirmed_since(at))
-        {
+        // A failed attempt is repeated only after a delay and a fresh read of the manifest.
+        let must_wait = |at: u64| self.now < at + ANNOUNCE_RETRY || !self.manifest.confirmed_since(at);
+        if !may_swap || failed_at.is_some_and(must_wait) {
             return;
         }
-        if known.config_version < primary.manifest.config_version {
+        if stored.config_version < primary.manifest.config_version {
             // This node has not read the latest change yet, or the bucket is an old copy.
             primary.seal = Seal::Announcing { failed_at: Some(self.now) };
             return self.manifest.refresh(self.now, &mut self.outbox);
         }
         // R21: the voters of a resumed cluster are in no manifest yet.
-        let is_resumed = known.voters.is_empty() && known.config_version == primary.manifest.config_version;
-        let has_same_voters = is_resumed || Delegation::of(known).matches(&Delegation::of(&primary.manifest));
-        if known.term >= primary.term || !has_same_voters || self.manifest.elections() == Elections::Bucket {
+        let is_resumed = stored.voters.is_empty() && stored.config_version == primary.manifest.config_version;
+        let has_same_voters = is_resumed || Delegation::of(stored).matches(&Delegation::of(&primary.manifest));
+        // R18: a later term, other voters or elections through the bucket depose this Primary.
+        if stored.term >= primary.term || !has_same_voters || self.manifest.elections() == Elections::Bucket {
             return self.abandon_delegation();
         }
         let new = Manifest {
             term: primary.term,
             primary: self.config.me.clone(),
-            previous: Some(known.primary.clone()),
+            previous: Some(stored.primary.clone()),
             released: None,
-            voters: if is_resumed { &primary.manifest.voters } else { &known.voters }.clone(),
+            voters: if is_resumed { &primary.manifest.voters } else { &stored.voters }.clone(),
             // R21: the new voters have the log that the last Primary of the stopped cluster kept.
-            kept: if is_resumed { None } else { known.kept.clone() },
-            config_version: known.config_version + 1,
+            kept: if is_resumed { None } else { stored.kept.clone() },
+            config_version: stored.config_version + 1,
             nonce: self.random.nonce(),
-            ..known.clone()
+            ..stored.clone()
         };
-        self.outbox.swap_manifest(Purpose::Announce(Box::new(new.clone())), Some(known.nonce), new, None);
+        self.outbox.swap_manifest(Purpose::Announce(Box::new(new.clone())), Some(stored.nonce), new, None);
     }
 
     pub(crate) fn on_announced(&mut self, manifest: Manifest, result: &BucketResult) {

@@ -132,7 +132,6 @@ impl Election {
     /// The manifest to swap in, once there are enough promises and the grace period for more has passed. Its nonce is
     /// still the old one.
     pub(super) fn decide(&mut self, now: Millis, view: View<'_>) -> Option<Manifest> {
-        let View { peers, .. } = view;
         let is_already_decided = self.step != Step::Requesting;
         if is_already_decided || !self.has_quorum() {
             return None;
@@ -151,7 +150,7 @@ impl Election {
         let by_voters = self.delegated.is_some();
         let skips_grace = by_voters && self.is_desirable(winner);
         let is_within_grace = now.saturating_sub(quorum_since) < self.grace();
-        if is_within_grace && !skips_grace && self.expects_more(peers) {
+        if is_within_grace && !skips_grace && self.expects_more(view.peers) {
             return None;
         }
 
@@ -313,7 +312,6 @@ impl Election {
 
     /// Ranks a candidate by its log, without the entries that a recovery discarded. The other fields break ties.
     fn rank(&self, promise: &Promise, view: View<'_>) -> Rank {
-        let View { elector, .. } = view;
         let node = &promise.process.node_id;
         Rank {
             log: log_rank(valid_end(promise.end, last_recovery(&self.manifest))),
@@ -324,7 +322,7 @@ impl Election {
             reaches_bucket: promise.reaches_bucket(),
             has_not_failed: !self.failed_uploaders.contains(node),
             is_built: !promise.building,
-            is_not_elector: node != elector,
+            is_not_elector: node != view.elector,
             node: Reverse(node.clone()),
         }
     }

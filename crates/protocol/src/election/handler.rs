@@ -333,6 +333,7 @@ impl Engine {
                 if swap_took_effect {
                     self.elected();
                 } else if is_withheld && rules::yields_to_resumed_voters(is_delegated) {
+                    // R21: the Elector yields to voters that have resumed from their disks and delegated.
                     let why = "the voters have resumed the cluster";
                     self.failover.end_election(ElectionEnd::Overtaken, why, &mut self.outbox);
                 } else if is_unchanged {

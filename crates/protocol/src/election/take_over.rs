@@ -55,7 +55,7 @@ impl Primary {
     }
 
     fn retry_load_later(&mut self, now: Millis) {
-        self.seal = Seal::Retry { at: now + RETRY, seal: false };
+        self.seal = Seal::RetryLoadAt(now + RETRY);
     }
 }
 
@@ -185,7 +185,7 @@ impl SealHandler<'_> {
     }
 
     fn retry_seal_later(&mut self) {
-        self.primary.seal = Seal::Retry { at: self.now + RETRY, seal: true };
+        self.primary.seal = Seal::RetryCreateAt(self.now + RETRY);
     }
 }
 
@@ -393,9 +393,8 @@ impl Engine {
         match primary.seal {
             // R18: a Primary that the voters elected writes its term into the manifest before it seals.
             Seal::Announcing { .. } => self.announce_term(),
-            // `seal` is whether to repeat only the write of the seal, or to load the object log first.
-            Seal::Retry { at, seal: true } if now >= at => self.create_seal(),
-            Seal::Retry { at, seal: false } if now >= at => primary.load_object_log(&mut self.outbox),
+            Seal::RetryCreateAt(at) if now >= at => self.create_seal(),
+            Seal::RetryLoadAt(at) if now >= at => primary.load_object_log(&mut self.outbox),
             Seal::Valid if primary.phase == Phase::LeaseWait && now >= primary.lease_wait_until => self.lead(),
             _ => {}
         }
@@ -407,12 +406,10 @@ impl Engine {
         self.outbox.abandon_take_over();
         self.lifecycle.unuploaded_after = primary.unuploaded_after();
 
-        let term = primary.term;
-        let shown = self.log.applied();
         for stream in primary.streams.keys().chain(primary.waiting_hellos.keys()) {
             self.outbox.push(Command::CloseStream(*stream));
         }
-        self.outbox.push(Command::StepDown { term, shown });
+        self.outbox.push(Command::StepDown { term: primary.term, shown: self.log.applied() });
         for (reader, request) in &primary.remote_reads {
             self.outbox.send(reader, Message::ReadIndexRefused { id: request.id });
         }

@@ -40,14 +40,22 @@ enum Step {
     Requested,
 }
 
+/// What started a transfer, which decides what happens if it times out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransferCause {
+    /// This Primary has a fault, or is a learner.
+    Automatic,
+    /// An operator or the latency monitor requested the transfer, and waits for its outcome.
+    Request,
+    /// This Primary is shutting down.
+    Shutdown,
+}
+
 /// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Transfer {
     to: NodeId,
-    /// An operator or the latency monitor requested the transfer, and waits for its outcome.
-    is_awaited: bool,
-    /// The transfer is part of this Primary's shutdown.
-    for_shutdown: bool,
+    cause: TransferCause,
     /// The successor runs the election itself, while the last chunk is uploaded.
     pub(crate) direct: bool,
     /// This Primary runs the election among the voters, without the bucket (R17).
@@ -223,11 +231,11 @@ impl Engine {
         if self.lifecycle.transfer.is_some() {
             return self.decline_transfer(Rejection::TransferInProgress);
         }
-        // Waiting does not help if the only replicas in question are learners.
+        // Waiting does not help if every possible target is a learner.
         let replicas = primary.streams.values().map(|replica| &replica.process.node_id);
-        let in_question: Vec<&NodeId> = replicas.filter(|node| to.as_ref().is_none_or(|to| to == *node)).collect();
-        if let Some(&learner) = in_question.first()
-            && in_question.iter().all(|node| self.nodes.is_held_learner(node))
+        let targets: Vec<&NodeId> = replicas.filter(|node| to.as_ref().is_none_or(|to| to == *node)).collect();
+        if let Some(&learner) = targets.first()
+            && targets.iter().all(|node| self.nodes.is_held_learner(node))
         {
             let rejection = Rejection::Learner(learner.clone());
             return self.decline_transfer(rejection);
@@ -239,10 +247,7 @@ impl Engine {
             return self.decline_transfer(Rejection::NoElector);
         }
 
-        self.start_transfer(to.as_ref(), false);
-        if let Some(transfer) = &mut self.lifecycle.transfer {
-            transfer.is_awaited = true;
-        }
+        self.start_transfer(to.as_ref(), TransferCause::Request);
     }
 
     fn decline_transfer(&mut self, why: Rejection) {
@@ -255,8 +260,7 @@ impl Engine {
     }
 
     /// Starts a leadership transfer to the node `to`, or else to the best replica, if that successor has caught up.
-    /// `stopping` means that the transfer is part of a shutdown.
-    pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
+    pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, cause: TransferCause) {
         let Some(primary) = &self.primary else { return };
         let Some(to) = primary.successor(to, &self.nodes, self.now, &self.config) else { return };
         let end = self.log.end().last_index;
@@ -265,8 +269,7 @@ impl Engine {
         let by_voters = self.has_delegated();
         self.lifecycle.transfer = Some(Transfer {
             to,
-            is_awaited: false,
-            for_shutdown: stopping,
+            cause,
             direct: false,
             by_voters,
             paused: by_voters,
@@ -303,7 +306,7 @@ impl Engine {
         let is_settled = primary.phase == Phase::Ready && primary.change.is_none() && primary.manifest.kept.is_none();
         let is_being_replaced = self.lifecycle.is_stopping() || self.promised_later_term();
         if is_settled && !is_being_replaced && self.can_transfer() {
-            self.start_transfer(None, false);
+            self.start_transfer(None, TransferCause::Automatic);
         }
     }
 
@@ -318,11 +321,11 @@ impl Engine {
 
         // A shutdown tries again, as another successor may work. A transfer that a fault triggered needs no action,
         // because a fault that persists triggers the next transfer.
-        if transfer.for_shutdown
+        if transfer.cause == TransferCause::Shutdown
             && let Some(stop) = &mut self.lifecycle.stop
         {
             stop.next_try = self.now + NEXT_TRY;
-        } else if transfer.is_awaited {
+        } else if transfer.cause == TransferCause::Request {
             self.decline_transfer(Rejection::TransferTimedOut);
         }
     }

@@ -155,19 +155,19 @@ impl ChangeHandler<'_> {
 
     /// Like [`begin`](Self::begin), and sets who elects.
     pub(super) fn begin_with(&mut self, elections: Elections, apply: impl FnOnce(&mut Manifest)) {
-        let bound = self.primary.promised_later_term(self.log);
-        let fresh = self.random.nonce();
-        let now = self.now;
+        let fresh_nonce = self.random.nonce();
+        let may_change = rules::may_change(self.primary) && !self.primary.promised_later_term(self.log);
         // One at a time, and never after promising a later term (R2).
-        if self.primary.change.is_some() || bound || !rules::may_change(self.primary) {
+        if self.primary.change.is_some() || !may_change {
             return;
         }
         // R12: the takeover (R4) has uploaded the log that was kept.
         let mut new = Manifest { kept: None, ..self.primary.manifest.clone() };
         apply(&mut new);
         let delegating = &mut self.primary.delegating;
-        if elections != delegating.elections || !Delegation::of(&new).matches(&Delegation::of(&self.primary.manifest)) {
-            // The caller tries again after the revocation.
+        let keeps_voters_and_quorums = Delegation::of(&new).matches(&Delegation::of(&self.primary.manifest));
+        if elections != delegating.elections || !keeps_voters_and_quorums {
+            // R16: such a change needs a complete revocation first. The caller tries again after it.
             if rules::must_revoke(delegating.authority.voters_may_elect()) {
                 delegating.wants_revocation = true;
                 return;
@@ -177,30 +177,30 @@ impl ChangeHandler<'_> {
             }
         }
         new.config_version = self.primary.manifest.config_version + 1;
-        let nonce = nonce_of(&new, fresh);
-        new.nonce = nonce;
+        new.nonce = nonce_of(&new, fresh_nonce);
         let target = rules::catch_up_target(self.log.end().last_index, self.primary.committed());
-        let from = self.primary.manifest.nonce;
+        // R11: unregistered voters need new witnesses, and what they acknowledged must be uploaded before the swap.
         let mut upload_target = LogIndex(0);
         if !rules::witnesses_count(&self.primary.manifest, &new) {
             upload_target = self.primary.stamped.acknowledged;
             self.primary.stamped.revoke();
         }
-        let step = Step::Waiting;
         self.primary.change = Some(Change {
             new: new.clone(),
             elections,
-            from,
+            from: self.primary.manifest.nonce,
             target,
             upload_target,
-            since: now,
-            step,
+            since: self.now,
+            step: Step::Waiting,
             flushed: false,
             outcome_was_unknown: false,
         });
+        // R9: no read lease is valid during a change.
         if !may_lease(self.primary.change.is_some()) {
             self.primary.lease.invalidate();
         }
+        // R10 (1): commits and read confirmations now need a quorum under both the old and the new rule.
         if let (Some(tracker), Some(joint)) = (&mut self.primary.tracker, rules::joint_config(&new, self.config)) {
             tracker.begin_joint(joint);
         }
@@ -230,13 +230,13 @@ impl Engine {
         change.read_outcome(&mut self.outbox);
     }
 
+    /// Handles the read of the manifest that shows whether the swap of the change with `nonce` took effect.
     pub(crate) fn on_change_read(&mut self, nonce: Nonce, read: ManifestRead) {
-        let now = self.now;
         let Some(change) = self.primary.as_mut().and_then(|p| p.change_of(nonce)) else { return };
-        let from = change.from;
         match read {
-            ManifestRead::Found(found) if found.manifest.nonce == nonce => self.change_done(nonce),
-            ManifestRead::Found(found) if found.manifest.nonce == from => {
+            ManifestRead::Found(state) if state.manifest.nonce == nonce => self.change_done(nonce),
+            // R10: the swap may still take effect, so it is repeated. Only a mutant cancels here.
+            ManifestRead::Found(state) if state.manifest.nonce == change.from => {
                 if !change.may_cancel() {
                     change.swap(&self.manifest, &mut self.outbox);
                 } else if let Some(mut handler) = self.commit_handler() {
@@ -244,18 +244,17 @@ impl Engine {
                 }
             }
             ManifestRead::Found(state) => {
-                let found = state.manifest.clone();
                 // Another write won, so this swap can no longer succeed.
+                let stored = state.manifest.clone();
                 self.outbox.report(Report::ChangeLost);
-                let term = found.term;
-                let same = self.primary.as_ref().is_some_and(|p| p.term == found.term);
+                let is_same_term = self.primary.as_ref().is_some_and(|p| p.term == stored.term);
                 self.observe_cluster(state);
-                if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
-                    primary.manifest = found.clone();
-                    self.end_joint(&found);
+                if is_same_term && let Some(primary) = self.primary.as_mut().filter(|p| p.term == stored.term) {
+                    primary.manifest = stored.clone();
+                    self.end_joint(&stored);
                 }
             }
-            _ => change.step = Step::ReadAt(now + RETRY),
+            ManifestRead::Absent | ManifestRead::Failed => change.step = Step::ReadAt(self.now + RETRY),
         }
     }
 
@@ -294,19 +293,20 @@ impl Engine {
         }
     }
 
+    /// Plans the next change, and runs the timeouts and retries of the change in progress.
     pub(crate) fn tick_change(&mut self) {
         if let Some(mut handler) = self.change_handler() {
             handler.plan_voters();
         }
         let now = self.now;
-        let timeout = self.config.settings.quorum_timeout;
         let Some(primary) = &mut self.primary else { return };
         let Some(change) = &mut primary.change else { return };
         match change.step {
             Step::Waiting => {
                 let waited = now.saturating_sub(change.since);
-                let only_object_log = change.new.rule().only_object_log();
-                if !change.flushed && (only_object_log || waited >= timeout) {
+                let is_quorum_late = waited >= self.config.settings.quorum_timeout;
+                let needs_upload = change.new.rule().only_object_log() || is_quorum_late;
+                if needs_upload && !change.flushed {
                     change.flushed = true;
                     self.outbox.push(Command::Flush(change.target));
                 }

@@ -126,9 +126,8 @@ impl ChangeHandler<'_> {
     /// Begins a change of the manifest (R10) if its voters, settings or records differ from what they should be.
     pub(crate) fn plan_voters(&mut self) {
         let now = self.now;
-        let silence = self.config.heartbeat_timeout();
         if self.primary.phase == Phase::Ready {
-            self.primary.discount_pause(now, silence);
+            self.primary.discount_pause(now, self.config.heartbeat_timeout());
         }
 
         let may_change = rules::may_change(self.primary) && !self.primary.promised_later_term(self.log);
@@ -143,10 +142,10 @@ impl ChangeHandler<'_> {
         let wanted = self.primary.wanted;
         let manifest = &self.primary.manifest;
         let quorum = wanted.quorum.unwrap_or(manifest.quorum);
-        let copies = wanted.copies_min.unwrap_or(manifest.copies_min);
+        let copies_min = wanted.copies_min.unwrap_or(manifest.copies_min);
         let elections = wanted.elections.unwrap_or(self.primary.delegating.elections);
-        let settings_differ =
-            (quorum, copies, elections) != (manifest.quorum, manifest.copies_min, self.primary.delegating.elections);
+        let settings_differ = (quorum, copies_min) != (manifest.quorum, manifest.copies_min)
+            || elections != self.primary.delegating.elections;
         if !settings_differ {
             self.primary.wanted = Default::default();
         }
@@ -169,14 +168,10 @@ impl ChangeHandler<'_> {
             return self.primary.confirm_leaves(self.outbox);
         }
 
-        // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of
-        // voters are needed. A voter that restarts should not cause that, so the bucket must respond first.
-        // A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
-        let has_witnessed = self.primary.stamped.any_counted();
-        let awaits_registrations = has_witnessed && self.bucket.recovered_within(now, REGISTRATION_WAIT);
-        if self.bucket.calls_failing_since().is_some() || awaits_registrations {
+        if self.is_postponed_by_outage() {
             return;
         }
+        // A voter that only restarts must not cause a swap during an outage, so the bucket must respond first.
         let bucket_just_responded = self.bucket.age(now).is_some_and(|age| age <= PLAN_INTERVAL);
         if !self.primary.leaving.is_empty() && !bucket_just_responded {
             self.primary.next_plan = now;
@@ -192,7 +187,7 @@ impl ChangeHandler<'_> {
                 new.members.remove(node);
             }
             new.quorum = quorum;
-            new.copies_min = copies;
+            new.copies_min = copies_min;
             new.read_lease = read_lease;
             if released {
                 new.released = None;
@@ -203,10 +198,25 @@ impl ChangeHandler<'_> {
             }
         });
 
+        self.record_replaced_incarnations();
+    }
+
+    /// Whether a change must wait for the bucket, or for the voters that started without it to register.
+    ///
+    /// A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of
+    /// voters are needed. A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
+    fn is_postponed_by_outage(&self) -> bool {
+        let has_witnessed = self.primary.stamped.any_counted();
+        let awaits_registrations = has_witnessed && self.bucket.recovered_within(self.now, REGISTRATION_WAIT);
+        self.bucket.calls_failing_since().is_some() || awaits_registrations
+    }
+
+    /// Starts the [`REPLACE_INTERVAL`] of each node whose vote the current change moves to a new incarnation.
+    fn record_replaced_incarnations(&mut self) {
         let Primary { change: Some(change), manifest, replaced, .. } = &mut *self.primary else { return };
         for voter in &change.new.voters {
             if manifest.voters.iter().any(|old| old.node_id == voter.node_id && old != voter) {
-                replaced.insert(voter.node_id.clone(), now);
+                replaced.insert(voter.node_id.clone(), self.now);
             }
         }
     }
@@ -225,52 +235,21 @@ impl ChangeHandler<'_> {
     fn plan(&self) -> Option<Plan> {
         let primary = &*self.primary;
         let manifest = &primary.manifest;
-        let now = self.now;
-        let silence = self.config.heartbeat_timeout();
+        let heartbeat_timeout = self.config.heartbeat_timeout();
         let quorum = primary.wanted.quorum.unwrap_or(manifest.quorum);
         let copies_min = primary.wanted.copies_min.unwrap_or(manifest.copies_min);
         let limit = self.voters_limit(quorum);
         let me = self.config.me.voter();
-        let caught_up = primary.caught_up(now, silence);
-
-        let timeout = self.removal_timeout();
-        let dead = |v: &Voter| timeout > 0 && self.silence_of(v) >= timeout;
-        let was_just_replaced =
-            |node: &NodeId| primary.replaced.get(node).is_some_and(|at| now.saturating_sub(*at) < REPLACE_INTERVAL);
-
-        let mut voters: Vec<Voter> = vec![];
-        for voter in &manifest.voters {
-            let is_being_removed = self.must_not_vote(&voter.node_id) && *voter != me;
-            if primary.leaving.contains(voter) || is_being_removed {
-                continue;
-            }
-
-            // A voter with a new incarnation is replaced in one change once that has caught up (R11). This does not
-            // wait for its state to be built, because the old vote is lost anyway.
-            if voter.node_id == me.node_id {
-                voters.push(me.clone());
-                continue;
-            }
-            match caught_up.get(&voter.node_id) {
-                Some(replica)
-                    if replica.process.voter() != *voter
-                        && (replica.stopping || !was_just_replaced(&voter.node_id)) =>
-                {
-                    if !replica.stopping {
-                        voters.push(replica.process.voter());
-                    }
-                }
-                _ if dead(voter) => {}
-                _ => voters.push(voter.clone()),
-            }
-        }
+        let caught_up = primary.caught_up(self.now, heartbeat_timeout);
+        let mut voters = self.remaining_voters(&caught_up);
 
         // If the limit has fallen, the voters furthest behind become learners. This node never does.
         while voters.len() > limit {
             let durable = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.durable_index_of(v)).unwrap_or_default();
-            let last = voters.iter().filter(|v| **v != me).min_by_key(|v| durable(v)).cloned()?;
-            voters.retain(|v| *v != last);
+            let furthest_behind = voters.iter().filter(|v| **v != me).min_by_key(|v| durable(v)).cloned()?;
+            voters.retain(|v| *v != furthest_behind);
         }
+        // R33: the Primary takes a vote, unless it is a learner that leads only because it had the best log.
         let candidates = Candidates { manifest, nodes: self.nodes };
         if !voters.contains(&me) && !candidates.leads_as_learner(&me) {
             if voters.len() >= limit {
@@ -288,8 +267,8 @@ impl ChangeHandler<'_> {
         let keeps_settings = (quorum, copies_min) == (manifest.quorum, manifest.copies_min);
         let copies_will_count = !QuorumRule::new(voters.len(), quorum, copies_min).only_object_log();
         if keeps_settings && copies_will_count && manifest.rule().only_object_log() {
-            let here = |r: &ReplicaProgress| now.saturating_sub(r.last_heard) <= silence;
-            let follows = |v: &Voter| primary.streams.values().any(|r| r.process.voter() == *v && here(r));
+            let is_live = |r: &ReplicaProgress| self.now.saturating_sub(r.last_heard) <= heartbeat_timeout;
+            let follows = |v: &Voter| primary.streams.values().any(|r| r.process.voter() == *v && is_live(r));
             voters.retain(|v| *v == me || follows(v));
         }
 
@@ -301,6 +280,33 @@ impl ChangeHandler<'_> {
         old.sort();
         new.sort();
         (old != new || !members.is_empty()).then_some(Plan { voters, members })
+    }
+
+    /// The manifest's voters without those that leave, are removed or are dead, each with its newest incarnation.
+    fn remaining_voters(&self, caught_up: &BTreeMap<&NodeId, &ReplicaProgress>) -> Vec<Voter> {
+        let me = self.config.me.voter();
+        let timeout = self.removal_timeout();
+        let is_dead = |voter: &Voter| timeout > 0 && self.silence_of(voter) >= timeout;
+        let is_recent = |at: &Millis| self.now.saturating_sub(*at) < REPLACE_INTERVAL;
+        let mut voters = vec![];
+        for voter in &self.primary.manifest.voters {
+            let is_being_removed = self.must_not_vote(&voter.node_id) && *voter != me;
+            if self.primary.leaving.contains(voter) || is_being_removed {
+                continue;
+            }
+            // A voter with a new incarnation is replaced in one change once that has caught up (R11). This does not
+            // wait for its state to be built, because the old vote is lost anyway.
+            let new_incarnation = caught_up.get(&voter.node_id).filter(|replica| replica.process.voter() != *voter);
+            let was_just_replaced = self.primary.replaced.get(&voter.node_id).is_some_and(is_recent);
+            match new_incarnation {
+                _ if voter.node_id == me.node_id => voters.push(me.clone()),
+                Some(replica) if replica.stopping => {}
+                Some(replica) if !was_just_replaced => voters.push(replica.process.voter()),
+                _ if is_dead(voter) => {}
+                _ => voters.push(voter.clone()),
+            }
+        }
+        voters
     }
 
     /// How long a voter may be silent before it loses its vote. 0 means never.

@@ -108,6 +108,13 @@ impl Stamp {
     }
 }
 
+/// The stamp that names this process.
+struct OwnStamp {
+    stamp: Stamp,
+    /// The Primary has reported that this process has enough witnesses.
+    counted: bool,
+}
+
 /// This node's stamps, and its own state while it is unregistered.
 #[derive(Default)]
 pub(crate) struct Witness {
@@ -116,8 +123,7 @@ pub(crate) struct Witness {
     waiting: BTreeMap<NodeId, (LocalSeq, NodeId, Stamp)>,
     pub(crate) unregistered: bool,
     boot: u64,
-    /// This process's own stamp, and whether the Primary counts it.
-    own: Option<(Stamp, bool)>,
+    own: Option<OwnStamp>,
     /// The term whose Primary counts this process without witnesses on the current stream, because the voters elect.
     pub(crate) trusted_in: Term,
     next_retry: Millis,
@@ -147,7 +153,7 @@ impl Witness {
     pub(crate) fn counts_in(&self, term: Term) -> bool {
         !self.unregistered
             || self.trusted_in == term
-            || self.own.as_ref().is_some_and(|(stamp, counted)| *counted && stamp.term == term)
+            || self.own.as_ref().is_some_and(|own| own.counted && own.stamp.term == term)
     }
 
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
@@ -159,7 +165,7 @@ impl Witness {
         }
     }
 
-    /// Stores `stamp`, and responds to `from` once it is durable.
+    /// Stores `stamp` and the Primary's other `known` stamps, and responds to `from` once they are durable.
     fn store(
         &mut self,
         from: NodeId,
@@ -173,7 +179,7 @@ impl Witness {
         known.retain(|other| may_learn(other, config));
         let mut changed = self.stamps.merge(stamp.clone());
         if changed && is_own && self.unregistered {
-            self.own = Some((stamp.clone(), false));
+            self.own = Some(OwnStamp { stamp: stamp.clone(), counted: false });
         }
         for other in known {
             changed |= self.stamps.merge(other);
@@ -258,6 +264,7 @@ impl Primary {
         rules.filter(|rule| rule.voters.contains(voter))
     }
 
+    /// Handles an unregistered process's request to count in quorums. It gets a stamp, unless the voters elect.
     fn on_stamp_request(&mut self, process: &ProcessId, stamps: &Stamps, config: &Config, outbox: &mut Outbox) {
         let voter = process.voter();
         let follows = self.streams.values().any(|replica| replica.process == *process);
@@ -314,24 +321,29 @@ impl Primary {
         config: &Config,
         outbox: &mut Outbox,
     ) -> Option<StreamId> {
-        let is_trusted = may_witness(registered, self.stamped.of(witness));
+        let is_valid_witness = may_witness(registered, self.stamped.of(witness));
         let node = &stamp.voter.node_id;
         let stamped = self.stamped.processes.get_mut(node).filter(|s| s.stamp == *stamp)?;
-        if witness.session == stamped.session && registered {
+        let is_from_stamped_process = witness.session == stamped.session;
+        // A process that has registered meanwhile needs no witnesses.
+        if is_from_stamped_process && registered {
             self.stamped.processes.remove(node);
             return self.stream_of(node);
         }
-        if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
+        // R11: the other voters store the stamp only after the process that it names.
+        if is_from_stamped_process && !stamped.stored {
+            stamped.stored = true;
             stamped.witnesses.extend(first_witness(witness));
             self.request_witnesses(stamps, config, outbox);
             return None;
         }
-        if witness.node_id == *node || !is_trusted || stamped.counted {
+        if witness.node_id == *node || !is_valid_witness || stamped.counted {
             return None;
         }
         stamped.witnesses.insert(witness.voter());
         let witnesses = stamped.witnesses.clone();
         let rules: Vec<_> = self.rules_of(&stamp.voter).collect();
+        // R11: the process counts once its witnesses are a commit quorum, during a change under both rules.
         if !rules.is_empty() && rules.iter().all(|rule| rule.commits(|voter| witnesses.contains(voter))) {
             self.stamped.processes.entry(node.clone()).and_modify(|stamped| stamped.counted = true);
             outbox.send(node, WitnessMessage::Counted(stamp.clone()));
@@ -376,15 +388,15 @@ fn first_witness(stamped: &ProcessId) -> Option<Voter> {
 impl Engine {
     pub(crate) fn on_registered(&mut self) {
         self.witness.unregistered = false;
-        if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.replica.target.clone()) {
-            self.witness.send_stored(&primary.node_id, stamp, &self.config, &mut self.outbox);
+        if let (Some(own), Some((_, primary))) = (self.witness.own.take(), self.replica.target.clone()) {
+            self.witness.send_stored(&primary.node_id, own.stamp, &self.config, &mut self.outbox);
         }
         self.log_handler().send_receipt();
     }
 
     /// Whether this process is unregistered, but counts in its Primary's quorums.
     pub fn is_witnessed(&self) -> bool {
-        self.witness.own.as_ref().is_some_and(|(_, counted)| *counted)
+        self.witness.own.as_ref().is_some_and(|own| own.counted)
     }
 
     pub(crate) fn on_witness_message(&mut self, from: NodeId, message: WitnessMessage) {
@@ -407,8 +419,8 @@ impl Engine {
                 }
             }
             WitnessMessage::Counted(stamp) => {
-                if let Some((_, counted)) = self.witness.own.as_mut().filter(|(own, _)| *own == stamp) {
-                    *counted = true;
+                if let Some(own) = self.witness.own.as_mut().filter(|own| own.stamp == stamp) {
+                    own.counted = true;
                     self.log_handler().send_receipt();
                 }
             }

@@ -153,7 +153,7 @@ impl ReplicaReads {
     /// On a replica, requests one read index for all waiting reads, unless a request is in flight.
     ///
     /// A request without a response is resent to the current Primary. It keeps its ID, so that a slow confirmation that
-    /// started after its first arrival still serves it.
+    /// started after its first arrival still serves it. `confirms` is the term whose Primary the request also confirms.
     fn request_index(
         &mut self,
         now: Millis,
@@ -173,13 +173,12 @@ impl ReplicaReads {
             Some(pending) if now < pending.repeat_at => return,
             Some(pending) => PendingRequest { repeat_at: now + REQUEST_RETRY, ..pending },
             None => {
-                let granted = self.granted.back().map_or(self.served, |grant| grant.through);
-                let covers = self.own;
-                if covers <= granted {
+                let last_granted = self.granted.back().map_or(self.served, |grant| grant.through);
+                if self.own <= last_granted {
                     return;
                 }
                 self.last_request += 1;
-                PendingRequest { id: self.last_request, covers, repeat_at: now + REQUEST_RETRY }
+                PendingRequest { id: self.last_request, covers: self.own, repeat_at: now + REQUEST_RETRY }
             }
         };
         self.pending = Some(pending);
@@ -370,27 +369,29 @@ impl ReadHandler<'_> {
         }
     }
 
+    /// R9 (ii): a manifest that still names this Primary confirms the reads through `covers`, which arrived before the
+    /// read of the manifest was `sent`.
     pub(crate) fn on_manifest_confirmation(
         &mut self,
         term: Term,
         covers: ReadId,
         sent: Millis,
-        found: Option<&Manifest>,
+        stored: Option<&Manifest>,
     ) {
         let me = self.config.me.session;
         if self.primary.term != term {
             return;
         }
-        if let Some(found) = found
-            && found.term == term
-            && found.primary.session == me
+        if let Some(stored) = stored
+            && stored.term == term
+            && stored.primary.session == me
             && self.manifest_can_confirm()
             && !self.promised_later_term()
         {
             // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait.
-            let current = found.nonce == self.primary.manifest.nonce && !rules::has_released(found, me);
-            if found.rule().election == 0 && current && self.may_lease() && self.primary.phase == Phase::Ready {
-                self.primary.lease.renewed(rules::lease_start(sent, self.now), found.read_lease.unwrap_or(0));
+            let is_current = stored.nonce == self.primary.manifest.nonce && !rules::has_released(stored, me);
+            if stored.rule().election == 0 && is_current && self.may_lease() && self.primary.phase == Phase::Ready {
+                self.primary.lease.renewed(rules::lease_start(sent, self.now), stored.read_lease.unwrap_or(0));
             }
             self.confirmed(covers);
         }
@@ -420,6 +421,7 @@ impl ReadHandler<'_> {
         self.start_reads();
     }
 
+    /// Responds at once if this Primary's leadership is confirmed already, and otherwise queues the request.
     fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session, confirms: Option<Term>) {
         let ready = rules::gives_read_index(self.primary.phase);
         // A Primary that replicates is about to serve, and then confirms the requests that wait.
@@ -427,13 +429,13 @@ impl ReadHandler<'_> {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });
         }
         let confirmation = self.confirmation_needed();
-        let own = confirmation == ReadConfirmation::Own && self.primary.change.is_none();
-        let leased =
+        let confirms_alone = confirmation == ReadConfirmation::Own && self.primary.change.is_none();
+        let has_lease =
             confirmation == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now);
         let me = BTreeSet::from([self.config.me.voter()]);
-        let is_quorum = confirms.is_some_and(|term| self.primary.is_confirmed_with(&me, session, term, self.config));
-        if ready && (own || leased || is_quorum) {
-            self.primary.lease_renewed_for_use |= leased;
+        let has_quorum = confirms.is_some_and(|term| self.primary.is_confirmed_with(&me, session, term, self.config));
+        if ready && (confirms_alone || has_lease || has_quorum) {
+            self.primary.lease_renewed_for_use |= has_lease;
             let term = self.primary.term;
             let index = self.primary.committed();
             return self.outbox.send(&from, Message::ReadIndex { id, term, index });
@@ -443,8 +445,7 @@ impl ReadHandler<'_> {
             return;
         }
         self.reads.last = ReadId(self.reads.last.0 + 1);
-        let read = self.reads.last;
-        self.primary.remote_reads.insert(from, RemoteRequest { id, session, read, confirms });
+        self.primary.remote_reads.insert(from, RemoteRequest { id, session, read: self.reads.last, confirms });
         self.start_reads();
     }
 

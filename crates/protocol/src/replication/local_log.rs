@@ -208,27 +208,23 @@ impl LocalLog {
         if self.runs.term_at(prev.last_index) != Some(prev.term) {
             return None;
         }
-        let end = self.end().last_index;
-        let mut same = prev.last_index; // Both logs match through this index.
+        let local_end = self.end().last_index;
+        let mut common = prev.last_index; // Both logs match through this index.
         for run in runs {
             // Terms never decrease, so the logs match until either the incoming run or the local run of that term ends.
-            let reach = run.last_index.min(end);
-            if reach <= same {
+            let limit = run.last_index.min(local_end);
+            if limit <= common || self.runs.term_at(common.next()) != Some(run.term) {
                 break;
             }
-            let first = self.runs.term_at(same.next());
-            if first != Some(run.term) {
-                break;
-            }
-            same = self.runs.run_end_at(same.next()).unwrap_or(same).min(reach);
-            if same < run.last_index {
+            common = self.runs.run_end_at(common.next()).unwrap_or(common).min(limit);
+            if common < run.last_index {
                 break;
             }
         }
-        let last = runs.last().map_or(prev.last_index, |run| run.last_index);
+        let incoming_end = runs.last().map_or(prev.last_index, |run| run.last_index);
         Some(Merge {
-            truncate_after: (same < end && same < last).then_some(same),
-            store_from: (same < last).then(|| same.next()),
+            truncate_after: (common < local_end && common < incoming_end).then_some(common),
+            store_from: (common < incoming_end).then(|| common.next()),
         })
     }
 }

@@ -65,11 +65,11 @@ impl LogHandler<'_> {
     pub(super) fn reconcile(&mut self, welcome: &Welcome) -> Result<(), Rejected> {
         self.replica.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = *welcome;
+        // R8: nothing is applied before the log is verified. Only a mutant takes this branch.
         if let Some(index) = rules::applicable_unverified(self.log, commit) {
             self.apply(index);
         }
-        let own_end = self.log.end().last_index;
-        if common > own_end || common > end.last_index {
+        if common > self.log.end().last_index || common > end.last_index {
             return Err(Rejected::Mismatch); // It does not match the log in the Hello.
         }
         if let Some(after) = truncation::against_primary(self.log.runs(), term, common, end.last_index) {
@@ -95,31 +95,34 @@ impl LogHandler<'_> {
     /// Fails, and deletes nothing, if an applied entry is affected. The node then halts or rebuilds, or first
     /// reads the manifest of that term.
     pub(crate) fn truncate(&mut self, after: LogIndex, source_term: Term) -> Result<(), Rejected> {
-        let applied = self.log.applied();
-        if after < applied {
-            let first = after.next();
-            let term = self.log.runs().term_at(first).unwrap_or_default();
-            let text = format!(
-                "entry {first} of term {term} was applied as committed (up to {applied}), but is not in the \
-                 cluster's current log"
-            );
-            let learned = self.manifest.latest();
-            let recovered = self.replica.recovered.max(learned.and_then(|m| m.recovered));
-            let known = self.replica.stream.as_ref().map(|s| s.term).max(learned.map(|m| m.term));
-            if !truncation::may_judge_conflict(source_term, known) {
-                // R12: only the manifest shows whether a recovery discarded these entries.
-                self.manifest.refresh_for(self.now, source_term, self.outbox);
-                return Err(Rejected::AwaitsManifest);
-            }
-            if truncation::was_discarded(term, recovered) {
-                return Err(Rejected::Discarded(text));
-            }
-            return Err(Rejected::LostCommits(first..=applied, text));
+        if after < self.log.applied() {
+            return Err(self.judge_applied_conflict(after.next(), source_term));
         }
-        let op = self.log.truncate(after);
-        self.outbox.local(op);
+        self.outbox.local(self.log.truncate(after));
         self.replica.verified = self.replica.verified.min(after);
         Ok(())
+    }
+
+    /// Decides what it means that the log of `source_term` lacks the applied entries from `first` on.
+    fn judge_applied_conflict(&mut self, first: LogIndex, source_term: Term) -> Rejected {
+        let applied = self.log.applied();
+        let term = self.log.runs().term_at(first).unwrap_or_default();
+        let text = format!(
+            "entry {first} of term {term} was applied as committed (up to {applied}), but is not in the \
+             cluster's current log"
+        );
+        let manifest = self.manifest.latest();
+        let recovered = self.replica.recovered.max(manifest.and_then(|m| m.recovered));
+        let known_term = self.replica.stream.as_ref().map(|s| s.term).max(manifest.map(|m| m.term));
+        if !truncation::may_judge_conflict(source_term, known_term) {
+            // R12: only the manifest shows whether a recovery discarded these entries.
+            self.manifest.refresh_for(self.now, source_term, self.outbox);
+            return Rejected::AwaitsManifest;
+        }
+        if truncation::was_discarded(term, recovered) {
+            return Rejected::Discarded(text);
+        }
+        Rejected::LostCommits(first..=applied, text)
     }
 
     pub(super) fn append(&mut self, append: &Append) -> Result<(), Rejected> {

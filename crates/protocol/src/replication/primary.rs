@@ -58,10 +58,8 @@ pub(crate) enum Seal {
     Loading,
     Creating,
     Checking,
-    Retry {
-        at: Millis,
-        seal: bool,
-    },
+    RetryLoadAt(Millis),
+    RetryCreateAt(Millis),
     Valid,
 }
 
@@ -237,28 +235,29 @@ impl Primary {
     }
 
     /// R8: a write whose quorum is later than `timeout` commits through the bucket, and so do later ones until the
-    /// quorum has caught up. `failing` is whether bucket requests fail.
-    fn track_quorum(&mut self, now: Millis, timeout: Millis, failing: bool, outbox: &mut Outbox) {
-        let waits = self.is_overdue(now, timeout) && !self.delegating.authority.voters_may_elect();
-        let counts = self.tracker.as_ref().and_then(CommitTracker::quorum_index);
-        if waits && !self.late && counts.is_some() {
+    /// quorum has caught up.
+    fn track_quorum(&mut self, now: Millis, timeout: Millis, bucket: &BucketHealth, outbox: &mut Outbox) {
+        // R16: while the voters may elect, no write commits through the bucket.
+        let needs_bucket = self.is_overdue(now, timeout) && !self.delegating.authority.voters_may_elect();
+        let on_quorum = self.tracker.as_ref().and_then(CommitTracker::quorum_index);
+        if needs_bucket && !self.late && on_quorum.is_some() {
             self.late = true;
             self.in_time_since = None;
             // Back off: between rare writes, slow voters appear to have caught up, and each write would wait for them
             // first.
-            let again = self.in_time_at.is_some_and(|at| now.saturating_sub(at) < QUORUM_BACKOFF_WINDOW);
-            let longer = if again { self.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
-            self.in_time_wait = longer.max(timeout);
+            let is_late_again = self.in_time_at.is_some_and(|at| now.saturating_sub(at) < QUORUM_BACKOFF_WINDOW);
+            let backoff = if is_late_again { self.in_time_wait.saturating_mul(2).min(IN_TIME_WAIT_MAX) } else { 0 };
+            self.in_time_wait = backoff.max(timeout);
             outbox.report(Report::QuorumLate);
-        } else if self.late && counts.is_none() && self.change.is_none() {
+        } else if self.late && on_quorum.is_none() && self.change.is_none() {
             // Under the new manifest only uploads commit, so no quorum can catch up. Clearing `late` lets a Primary
             // that cannot reach the bucket be replaced.
             self.late = false;
         } else if self.late {
             // Return to quorum commits once `Qc` voters have kept up with the object log for a while.
-            let caught_up = counts.is_some_and(|counted| counted >= self.caught_up_index && counted >= self.uploaded);
+            let caught_up = on_quorum.is_some_and(|index| index >= self.caught_up_index && index >= self.uploaded);
             // Skip the backoff if the bucket is failing too.
-            let wait = if failing { timeout } else { self.in_time_wait };
+            let wait = if bucket.is_failing() { timeout } else { self.in_time_wait };
             if !caught_up {
                 self.in_time_since = None;
             } else if now.saturating_sub(*self.in_time_since.get_or_insert(now)) >= wait {
@@ -303,7 +302,7 @@ impl Primary {
             self.next_end = now + config.settings.heartbeat_interval / 5;
             self.caught_up_index = std::mem::replace(&mut self.next_caught_up_index, log.end().last_index);
         }
-        self.track_quorum(now, config.settings.quorum_timeout, bucket.is_failing(), outbox);
+        self.track_quorum(now, config.settings.quorum_timeout, bucket, outbox);
         self.update_upload_mode(outbox);
     }
 

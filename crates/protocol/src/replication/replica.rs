@@ -36,6 +36,13 @@ pub(crate) struct Stream {
     pub(crate) last_heard: Millis,
 }
 
+/// The role in which this node reads the object log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    Replica,
+    PrimaryElect(Term),
+}
+
 /// A replica's replication state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replica {
@@ -240,12 +247,13 @@ impl Engine {
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
         let Some(current) = self.replica.stream.as_mut().filter(|s| s.id == stream) else {
+            // R7: a frame from a closed stream is ignored. Only a mutant truncates here.
             if let ToReplica::Append(append) = frame
                 && let Some(after) = truncation::against_closed_stream(&self.log, &append)
             {
                 let _ = self.log_handler().truncate(after, append.term);
             }
-            return; // The frame is from a closed stream.
+            return;
         };
         current.last_heard = self.now;
         match frame {
@@ -257,10 +265,10 @@ impl Engine {
                 self.outbox.push(Command::Rebuild(text.into()));
             }
             ToReplica::Refused { higher, .. } => {
-                let known = current.term;
+                let followed_term = current.term;
                 self.replica.close_stream(self.now, &mut self.outbox);
                 self.replica.back_off(self.now, &mut self.random);
-                if let Some(higher) = higher.filter(|higher| *higher > known) {
+                if let Some(higher) = higher.filter(|higher| *higher > followed_term) {
                     self.manifest.refresh_for(self.now, higher, &mut self.outbox);
                 }
             }
@@ -313,9 +321,7 @@ impl Engine {
     pub(crate) fn on_term_reused(&mut self, source: LogSource, term: Term, first: LogIndex) {
         let is_current = match source {
             LogSource::Primary(stream) => self.replica.stream.as_ref().is_some_and(|s| s.id == stream),
-            LogSource::Bucket(call) => {
-                self.load_of(call).is_some_and(|taking_over| self.wants_piece(call, taking_over))
-            }
+            LogSource::Bucket(call) => self.reader_of(call).is_some_and(|reader| self.wants_piece(call, reader)),
         };
         if !is_current || self.log.runs().term_at(first) != Some(term) {
             return;
@@ -345,19 +351,19 @@ impl Engine {
 
     // ---- the object log ----
 
-    /// If `call` reads the object log, the term that it takes over, or `None` for a replica.
-    fn load_of(&self, call: CallId) -> Option<Option<Term>> {
+    /// `None` unless `call` reads the object log.
+    fn reader_of(&self, call: CallId) -> Option<Reader> {
         match self.outbox.purpose(call)? {
-            Purpose::Load(term) => Some(*term),
-            Purpose::Seal(term) => Some(Some(*term)),
+            Purpose::Load(None) => Some(Reader::Replica),
+            Purpose::Load(Some(term)) | Purpose::Seal(term) => Some(Reader::PrimaryElect(*term)),
             _ => None,
         }
     }
 
-    fn wants_piece(&self, call: CallId, taking_over: Option<Term>) -> bool {
-        let is_current = match taking_over {
-            Some(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.uploads()),
-            None => self.replica.load == Some(call) && self.primary.is_none(),
+    fn wants_piece(&self, call: CallId, reader: Reader) -> bool {
+        let is_current = match reader {
+            Reader::PrimaryElect(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.uploads()),
+            Reader::Replica => self.replica.load == Some(call) && self.primary.is_none(),
         };
         is_current && self.replica.refused != Some(call)
     }
@@ -368,67 +374,73 @@ impl Engine {
         if !self.lacks_bucket() && !self.witness.unregistered {
             self.bucket.record_read(self.now);
         }
-        let Some(taking_over) = self.load_of(call) else { return };
-        if !self.wants_piece(call, taking_over) {
-            self.outbox.push(Command::Abandon(call));
-            return;
+        let Some(reader) = self.reader_of(call) else { return };
+        if !self.wants_piece(call, reader) {
+            return self.outbox.push(Command::Abandon(call));
         }
         let chunk_term = match &piece {
             LogPiece::Chunks { chunks, .. } => chunks.iter().map(|c| c.term).max().unwrap_or_default(),
             LogPiece::Snapshot { covers, .. } => snapshot_term(covers.term),
         };
         let deposed = self.primary.as_ref().is_some_and(|p| p.is_deposed_by(chunk_term));
-        match taking_over {
+        match reader {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
-            Some(_) if deposed => {
+            Reader::PrimaryElect(_) if deposed => {
                 self.outbox.push(Command::Abandon(call));
                 return self.step_down_for_term(chunk_term);
             }
             // R18: the log of a Primary that the voters chose is final, and must already hold the piece.
-            Some(_) if self.primary.as_ref().is_some_and(|primary| primary.replicates()) => {
+            Reader::PrimaryElect(_) if self.primary.as_ref().is_some_and(|primary| primary.replicates()) => {
                 if rules::is_deposed_by_piece(self.log.holds(&piece)) {
                     self.abandon_delegation();
                 }
                 return;
             }
-            None if rules::raises_promise(chunk_term, self.log.promised()) => self.promise_handler().raise(chunk_term),
+            // R2: accepting a chunk first raises the promise to its term.
+            Reader::Replica if rules::raises_promise(chunk_term, self.log.promised()) => {
+                self.promise_handler().raise(chunk_term)
+            }
             _ => {}
         }
-        let taken = match piece {
+        let merged = match piece {
             LogPiece::Chunks { prev, runs, .. } => self.log_handler().merge_chunks(prev, &runs, chunk_term),
             LogPiece::Snapshot { runs, .. } => self.log_handler().install_snapshot(runs, chunk_term),
         };
-        if let Err(rejected) = taken {
+        if let Err(rejected) = merged {
             self.end_if_diverged(rejected);
             // Pieces that were already read may arrive before the load is cancelled, and must be rejected too. Their
             // predecessor would be looked up in the local log, which lacks the rejected entries.
             self.replica.refused = Some(call);
             self.outbox.push(Command::Abandon(call));
-        } else if let Some(index) = rules::applicable_after_load(&self.log, taking_over.is_none()) {
+        } else if let Some(index) = rules::applicable_after_load(&self.log, reader == Reader::Replica) {
+            // R8: what is loaded is stored, but not applied. Only a mutant takes this branch.
             self.log_handler().apply(index);
         }
     }
 
+    /// Handles a peer's report that `primary` was elected in `term`.
     pub(crate) fn on_elected(&mut self, term: Term, primary: ProcessId) {
-        let mine = primary == self.config.me;
-        let news = self.replica.target.as_ref().is_none_or(|(known, _)| *known < term);
+        let is_this_process = primary == self.config.me;
+        let is_new_term = self.replica.target.as_ref().is_none_or(|(known, _)| *known < term);
         // Step down before the manifest is read, so that waiting requests can go to the new Primary at once.
         if self.primary.as_ref().is_some_and(|p| p.term < term) {
             self.step_down();
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
-        if news && self.failover.lock.held && self.manifest.is_behind(term) {
+        // An Elector must not compete with an election that it did not run.
+        if is_new_term && self.failover.lock.held && self.manifest.is_behind(term) {
             self.failover.peers.yield_to_other_election(self.now);
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
         self.observe_primary(term, primary.clone());
+        // Only a mutant lets the report stand in for the manifest.
         if let Some(manifest) = rules::reported_manifest(self.manifest.latest(), term, &primary, &self.config) {
             self.observe_manifest(manifest);
         }
         // R1: a process acts in a term only after it has read the manifest itself.
-        if mine && self.lifecycle.last_led < term && self.manifest.is_behind(term) {
+        if is_this_process && self.lifecycle.last_led < term && self.manifest.is_behind(term) {
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
-            if news && !self.lifecycle.has_left() {
+            if is_new_term && !self.lifecycle.has_left() {
                 // Listing ahead is safe. The Elector announces a term only once its swap is certain, and the LIST is
                 // just a guess at the log's end: the seal and the LIST after it decide (R4).
                 self.outbox.push(Command::ListAhead);

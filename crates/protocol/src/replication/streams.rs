@@ -163,25 +163,29 @@ impl HandshakeHandler<'_> {
         hello.may_load && !self.bucket.is_failing() && bytes > self.config.settings.stream_bytes_max
     }
 
+    /// R11: refuses a replica whose log lacks entries that its database has acknowledged.
+    fn refuse_lost_data(&mut self, stream: StreamId, process: ProcessId) {
+        // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
+        let sender = self.primary.receipts_from.get(&process.node_id);
+        let forgetful = sender != Some(&process.session);
+        self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
+        // While their sender is connected, the Hello may be from its predecessor. A real backup reports itself.
+        let is_connected = self.primary.streams.values().any(|r| Some(&r.process.session) == sender);
+        if forgetful && !is_connected {
+            self.outbox.report(Report::Forgetful(process.node_id));
+        }
+    }
+
+    /// Responds to a handshake: refuses the replica, directs it to the object log, or streams from the common prefix.
     fn welcome(&mut self, stream: StreamId, hello: Hello) {
         let now = self.now;
-        let end = self.log.end();
         let common = with_object_log(&hello.runs, self.log.runs()).common;
-        let gone = common.next() < self.log.entries_from;
-        let far_behind = !gone && self.is_far_behind(&hello, common);
+        let cannot_stream = common.next() < self.log.entries_from;
+        let far_behind = !cannot_stream && self.is_far_behind(&hello, common);
         let voter = hello.process.voter();
-        let seen = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
-        if rules::has_lost_data(common, seen) {
-            // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
-            let sender = self.primary.receipts_from.get(&voter.node_id);
-            let forgetful = sender != Some(&hello.process.session);
-            self.outbox.push(Command::ToReplica { stream, frame: ToReplica::Refused { higher: None, forgetful } });
-            // While their sender is connected, the Hello may be from its predecessor. A real backup reports itself.
-            let is_connected = self.primary.streams.values().any(|r| Some(&r.process.session) == sender);
-            if forgetful && !is_connected {
-                self.outbox.report(Report::Forgetful(hello.process.node_id));
-            }
-            return;
+        let receipted = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
+        if rules::has_lost_data(common, receipted) {
+            return self.refuse_lost_data(stream, hello.process);
         }
         // R11: a backup that lacks its stamp should find out now, not in an election, when its vote is needed.
         if let Some(stamp) = self.stamps.of(&voter) {
@@ -193,7 +197,7 @@ impl HandshakeHandler<'_> {
         }
         self.primary.voter_heard.insert(voter.clone(), now);
         self.primary.delegating.loading.take_if(|(loading, _)| *loading == voter);
-        if gone || far_behind {
+        if cannot_stream || far_behind {
             if self.primary.manifest.is_voter(&voter) {
                 self.primary.delegating.loading = Some((voter, now));
             }
@@ -203,6 +207,7 @@ impl HandshakeHandler<'_> {
             }
             return;
         }
+        // A node that has returned to stay keeps its vote.
         if !hello.stopping {
             self.primary.leaving.retain(|v| *v != voter);
             self.primary.removing.retain(|n| *n != hello.process.node_id);
@@ -211,7 +216,7 @@ impl HandshakeHandler<'_> {
             term: self.primary.term,
             session: self.config.me.session,
             common,
-            end,
+            end: self.log.end(),
             commit: self.primary.committed(),
             recovered: self.primary.manifest.recovered,
         };

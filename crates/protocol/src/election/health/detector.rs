@@ -448,7 +448,7 @@ impl HealthHandler<'_> {
 
         // Silence counts only while this node is the Elector, and its process is not paused.
         let listening_since = self.lock.held_since.max(self.peers.resumed_at);
-        let mut gone = vec![];
+        let mut silent_nodes = vec![];
         for node in self.nodes.iter() {
             if node.stopped || node.node_id == self.config.me.node_id {
                 continue;
@@ -459,11 +459,11 @@ impl HealthHandler<'_> {
             let silent_since = last_heard.max(first_seen).max(listening_since);
             let is_voter = manifest.voters.iter().any(|voter| voter.node_id == node.node_id);
             if self.now.saturating_sub(silent_since) >= timeout && !is_voter {
-                gone.push((node.node_id.clone(), node.incarnation));
+                silent_nodes.push((node.node_id.clone(), node.incarnation));
             }
         }
 
-        for (node_id, incarnation) in gone {
+        for (node_id, incarnation) in silent_nodes {
             self.nodes.mark_stopped(&node_id);
             self.outbox.report(Report::Deregistered(node_id.clone()));
             self.outbox.call_bucket(Purpose::MarkOther, BucketCall::MarkStopped { node_id, incarnation });

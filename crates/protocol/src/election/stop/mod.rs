@@ -4,7 +4,7 @@
 //! is `Leaving`, every tick chooses again from [`Facts`], because the role, the successor and the bucket can all change.
 
 use super::rules::uploads_before_exit;
-use super::transfer::{FLUSH_MAX, REPEAT};
+use super::transfer::{FLUSH_MAX, REPEAT, TransferCause};
 use crate::command::{BucketCall, Command};
 use crate::config::Millis;
 use crate::delegation::{DelegationMessage, Elections};
@@ -494,7 +494,7 @@ impl Engine {
 
         let is_backing_off = self.now < stop.next_try;
         if !is_backing_off && self.can_transfer() && !awaits_delegation {
-            self.start_transfer(None, true);
+            self.start_transfer(None, TransferCause::Shutdown);
         }
     }
 
