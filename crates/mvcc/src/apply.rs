@@ -33,9 +33,9 @@ enum Contradiction {
     /// Each pair is a create revision and a version.
     #[error(
         "a put claims version {} since revision {}, here it is version {} since {}",
-        claimed.1, claimed.0, found.1, found.0
+        claimed.1, claimed.0, actual.1, actual.0
     )]
-    PutVersion { claimed: (Revision, i64), found: (Revision, i64) },
+    PutVersion { claimed: (Revision, i64), actual: (Revision, i64) },
     #[error("a delete of a key that does not exist")]
     DeleteOfUnknownKey,
     #[error("a grant of lease {0}, whose id is not free")]
@@ -115,6 +115,7 @@ impl Store {
     }
 }
 
+/// Checks `mutation` against the state, and adds it to `effects`.
 fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Contradiction> {
     if let Some(record) = mutation.as_record() {
         return Ok(effects.record(record)?);
@@ -131,14 +132,13 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Contr
 
             // Copy the value, so that the cache does not keep a large receive buffer alive.
             let cached = Bytes::copy_from_slice(value);
+            // A copy of etcd lacks the key's earlier versions, so it takes the entry's create revision and version.
             let is_copied =
                 effects.store.is_copying() && *version > 1 && *create_revision <= effects.store.head.revision;
-            let first = is_copied.then_some((*create_revision, *version));
-            let found = effects.put(key.clone(), value.clone(), cached, *lease, first)?;
-
             let claimed = (*create_revision, *version);
-            if found != claimed {
-                return Err(Contradiction::PutVersion { claimed, found });
+            let actual = effects.put(key.clone(), value.clone(), cached, *lease, is_copied.then_some(claimed))?;
+            if actual != claimed {
+                return Err(Contradiction::PutVersion { claimed, actual });
             }
         }
         Mutation::Delete { key } => {
@@ -148,6 +148,7 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Contr
             }
             effects.tombstone(key.clone(), before)?;
         }
+        // During a migration, a second grant corrects the TTL.
         Mutation::LeaseGrant { id, ttl_seconds }
             if effects.store.is_migrating() && effects.store.lessor.contains(*id) =>
         {

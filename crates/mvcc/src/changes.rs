@@ -19,10 +19,10 @@ pub struct Changes {
 
 /// The earliest changes among those that were offered.
 struct Earliest<'a> {
-    found: Vec<(KeyParts<'a>, &'a Version)>,
+    changes: Vec<(KeyParts<'a>, &'a Version)>,
     through: Revision,
     count: usize,
-    /// The length at which `found` is trimmed again.
+    /// The length at which `changes` is trimmed again.
     trim_at: usize,
     /// Keys and versions.
     visited: usize,
@@ -37,8 +37,8 @@ impl<'a> Earliest<'a> {
             }
 
             self.visited += 1;
-            self.found.push((key, version));
-            if self.found.len() >= self.trim_at {
+            self.changes.push((key, version));
+            if self.changes.len() >= self.trim_at {
                 self.trim();
             }
         }
@@ -46,12 +46,13 @@ impl<'a> Earliest<'a> {
 
     /// Keeps `count` changes, and the rest of the last one's revision.
     fn trim(&mut self) {
-        if self.found.len() > self.count {
-            let (_, (_, last), _) = self.found.select_nth_unstable_by_key(self.count - 1, |(_, version)| version.main);
+        if self.changes.len() > self.count {
+            let (_, (_, last), _) =
+                self.changes.select_nth_unstable_by_key(self.count - 1, |(_, version)| version.main);
             self.through = last.main;
-            self.found.retain(|(_, version)| version.main <= self.through);
+            self.changes.retain(|(_, version)| version.main <= self.through);
         }
-        self.trim_at = 2 * self.found.len().max(self.count);
+        self.trim_at = 2 * self.changes.len().max(self.count);
     }
 }
 
@@ -68,7 +69,7 @@ impl Store {
         let (from, until) = revisions.into_inner();
         let count = events_max.max(1);
         let mut earliest = Earliest {
-            found: Vec::new(),
+            changes: Vec::new(),
             through: until.min(self.visible.revision),
             count,
             trim_at: 2 * count,
@@ -87,10 +88,10 @@ impl Store {
         earliest.trim();
 
         // Ranges may overlap.
-        let Earliest { mut found, through, .. } = earliest;
-        found.sort_unstable_by_key(|(_, version)| version.position);
-        found.dedup_by_key(|(_, version)| version.position);
-        let events = found.into_iter().map(|(key, version)| self.event(key, version)).collect();
+        let Earliest { mut changes, through, .. } = earliest;
+        changes.sort_unstable_by_key(|(_, version)| version.position);
+        changes.dedup_by_key(|(_, version)| version.position);
+        let events = changes.into_iter().map(|(key, version)| self.event(key, version)).collect();
         Some(Changes { events, through })
     }
 

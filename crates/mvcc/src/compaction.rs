@@ -46,9 +46,10 @@ impl Store {
                 let wanted = self.visible.compact.min(through);
                 let floor = self.pins.lowest().map_or(wanted, |pinned| pinned.min(wanted));
                 if floor <= self.compaction.finished {
-                    let behind = wanted > self.compaction.finished;
-                    let more = removed.len() >= budget;
-                    return CompactStep { done: !behind && !more, waiting: behind && !more, removed };
+                    let is_blocked_by_pin = wanted > self.compaction.finished;
+                    let has_more_rows = removed.len() >= budget;
+                    let done = !is_blocked_by_pin && !has_more_rows;
+                    return CompactStep { removed, done, waiting: is_blocked_by_pin && !has_more_rows };
                 }
                 (Box::default(), floor)
             }

@@ -73,7 +73,6 @@ impl Compares<'_> {
     fn holds(&mut self, compare: &Compare) -> Result<bool, Error> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let store = self.store;
-        let mut none = true;
 
         if let Some(key) = range.single() {
             self.budget.spend()?;
@@ -81,13 +80,14 @@ impl Compares<'_> {
                 return self.holds_for(compare, version);
             }
         } else {
+            let mut has_live_key = false;
             let mut unreadable = None;
             let stopped = store.index.for_each(&range, None, |_, versions| {
                 if let Err(error) = self.budget.spend() {
                     return ControlFlow::Break(Err(error));
                 }
                 let Some(version) = versions.at(self.at) else { return ControlFlow::Continue(()) };
-                none = false;
+                has_live_key = true;
                 match self.holds_for(compare, version) {
                     Ok(true) => ControlFlow::Continue(()),
                     // The scan goes on, so that a source that fetches values afterwards learns of all at once.
@@ -102,20 +102,17 @@ impl Compares<'_> {
             if let Some(error) = unreadable {
                 return Err(error);
             }
-            if let Some(stopped) = stopped {
-                return stopped;
+            if let Some(result) = stopped {
+                return result;
+            }
+            if has_live_key {
+                return Ok(true);
             }
         }
-
-        if !none {
-            return Ok(true);
-        }
-        if compare.target() == CompareTarget::Value && is_known(compare.target) {
-            return Ok(false);
-        }
-        Ok(accepts(compare.result, number_target(compare).map_or(Ordering::Equal, |wanted| 0.cmp(&wanted))))
+        Ok(holds_for_missing_key(compare))
     }
 
+    /// Whether `compare` holds for one live `version`. An unknown target compares as equal.
     fn holds_for(&mut self, compare: &Compare, version: &Version) -> Result<bool, Error> {
         let ordering = match number_target(compare) {
             Some(wanted) => match compare.target() {
@@ -144,6 +141,11 @@ impl Compares<'_> {
 
         Ok(accepts(compare.result, ordering))
     }
+}
+
+fn holds_for_missing_key(compare: &Compare) -> bool {
+    let ordering = number_target(compare).map_or(Ordering::Equal, |wanted| 0.cmp(&wanted));
+    compare.target != CompareTarget::Value as i32 && accepts(compare.result, ordering)
 }
 
 fn is_known(target: i32) -> bool {

@@ -131,21 +131,21 @@ impl<'a> Effects<'a> {
     }
 
     /// Puts a key, and returns its create revision and version. `cached` is the same value in its own allocation.
-    /// `first` overrides the result for a key that does not exist.
+    /// `if_new` overrides the result for a key that does not exist.
     pub(crate) fn put(
         &mut self,
         key: Bytes,
         value: Bytes,
         cached: Bytes,
         lease: LeaseId,
-        first: Option<(Revision, i64)>,
+        if_new: Option<(Revision, i64)>,
     ) -> Result<(Revision, i64), Error> {
         self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
         self.begin_change();
 
         let position = self.position();
         let mut version = Version::put(position, self.main, lease);
-        (version.create, version.version) = first.unwrap_or((version.create, version.version));
+        (version.create, version.version) = if_new.unwrap_or((version.create, version.version));
 
         let store = &mut *self.store;
         store.ledger.add(position, &key, value.len());
@@ -155,16 +155,16 @@ impl<'a> Effects<'a> {
             store.cache.supersede(version.slot, position, position);
         }
 
-        let mut create = version.create;
-        let mut times = version.version;
+        // An update continues the create revision and the version number of the live key.
+        let mut pushed = version;
         let before = store.index.push(&key, version, |version, before| {
             if let Some(before) = before.filter(|b| b.is_live()) {
                 version.create = before.create;
                 version.version = before.version.saturating_add(1);
             }
-            create = version.create;
-            times = version.version;
+            pushed = *version;
         });
+        let Version { create: create_revision, version, .. } = pushed;
         let before = before.filter(Version::is_live);
 
         if let Some(before) = &before {
@@ -182,17 +182,17 @@ impl<'a> Effects<'a> {
             kind: EventKind::Put,
             kv: KvRef {
                 key: key.clone(),
-                create_revision: create,
+                create_revision,
                 mod_revision: self.main,
-                version: times,
+                version,
                 lease,
                 value: ValueRef::Here(cached),
             },
             prev,
         });
-        self.mutations.push(Mutation::Put { key, value, create_revision: create, version: times, lease });
+        self.mutations.push(Mutation::Put { key, value, create_revision, version, lease });
         self.sub += 1;
-        Ok((create, times))
+        Ok((create_revision, version))
     }
 
     /// The version of a key that is about to be deleted. The index then finds the key again without a search.
@@ -215,8 +215,7 @@ impl<'a> Effects<'a> {
 
         let position = self.position();
         let store = &mut *self.store;
-        let gone = Version::delete(position, self.main);
-        store.index.push(&key, gone, |_, _| {});
+        store.index.push(&key, Version::delete(position, self.main), |_, _| {});
         store.ledger.add(position, &key, 0);
 
         if let Some(before) = &before {
@@ -273,7 +272,7 @@ impl<'a> Effects<'a> {
         let position = self.position();
         let Some(lease) = self.store.lessor.remove(id) else { return Ok(()) };
         let rows = [Some(lease.granted.1), lease.regranted, lease.checkpoint, Some(position)];
-        self.store.take_revoked(id, self.index, lease);
+        self.store.lessor.keep_revoked(id, self.index, lease);
         for row in rows.into_iter().flatten() {
             self.dead_row(row);
         }

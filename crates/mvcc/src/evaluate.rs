@@ -46,11 +46,11 @@ impl Store {
 
         let bytes_max = self.config.entry_bytes_max;
         let mut allowance = Allowance::new(&self.config);
-        let mut effects =
-            Effects::new(self, usize::from(!matches!(request, WriteRequest::Txn(_))), bytes_max).by(writer);
+        let expected_mutations = if matches!(request, WriteRequest::Txn(_)) { 0 } else { 1 };
+        let mut effects = Effects::new(self, expected_mutations, bytes_max).by(writer);
         let mut outcome = run(&mut effects, request, values, &mut allowance);
 
-        // The first run discarded range results, so a second run must collect them.
+        // Range results beyond the memory allowance were only measured, so a second run must collect them.
         if outcome.is_ok() && allowance.is_exceeded {
             drop(outcome);
             effects.abort();
@@ -62,6 +62,7 @@ impl Store {
         match outcome.and_then(|outcome| effects.check_quotas().map(|()| outcome)) {
             Ok(outcome) => {
                 let done = effects.commit(term, now, None);
+                // A new lease's deadline is not in the entry, because only the Primary tracks it.
                 if let (Outcome::LeaseGrant { id, ttl_seconds }, WriteRequest::LeaseGrant { now_ms, .. }) =
                     (&outcome, request)
                 {
@@ -147,8 +148,8 @@ fn run(
             Outcome::LeaseRevoke
         }
         WriteRequest::LeaseExpire { id, now_ms } => {
-            let over = effects.store.lessor.close_if_expired(*id, *now_ms);
-            let revoked = over && !effects.store.alarms.is_active(AlarmKind::Corrupt) && expire(effects, *id)?;
+            let expired = effects.store.lessor.close_if_expired(*id, *now_ms);
+            let revoked = expired && !effects.store.alarms.is_active(AlarmKind::Corrupt) && expire(effects, *id)?;
             Outcome::LeaseExpire { revoked }
         }
         WriteRequest::LeaseCheckpoint { ids, now_ms } => {
@@ -162,11 +163,11 @@ fn run(
         }
         WriteRequest::Compact { revision } => compact(effects, *revision)?,
         WriteRequest::Alarm { member_id, alarm, active } => {
-            let was = effects.store.alarms.contains(*member_id, *alarm);
-            if was != *active {
+            let was_active = effects.store.alarms.contains(*member_id, *alarm);
+            if was_active != *active {
                 effects.alarm(*member_id, *alarm, *active);
             }
-            Outcome::Alarm(if was || *active { vec![(*member_id, *alarm)] } else { Vec::new() })
+            Outcome::Alarm(if was_active || *active { vec![(*member_id, *alarm)] } else { Vec::new() })
         }
     })
 }

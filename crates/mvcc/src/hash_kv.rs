@@ -55,7 +55,7 @@ impl HashKv {
         is_live_at: impl Fn(&[u8], Position, Revision) -> bool,
         encoded: &mut Vec<u8>,
     ) {
-        let counts = |key: &[u8]| {
+        let is_included = |key: &[u8]| {
             if row.revision > self.compact {
                 return row.revision <= self.revision;
             }
@@ -63,7 +63,7 @@ impl HashKv {
         };
 
         match row.what {
-            RowMutation::Put { key, value, create_revision, version, lease, .. } if counts(key) => {
+            RowMutation::Put { key, value, create_revision, version, lease, .. } if is_included(key) => {
                 let value = value.unwrap_or_default();
                 put_head(encoded, row, 0, key);
                 for number in [create_revision.0, version, lease.0, value.len() as i64] {
@@ -71,7 +71,7 @@ impl HashKv {
                 }
                 encoded.extend_from_slice(value);
             }
-            RowMutation::Delete { key } if counts(key) => put_head(encoded, row, 1, key),
+            RowMutation::Delete { key } if is_included(key) => put_head(encoded, row, 1, key),
             _ => {}
         }
     }

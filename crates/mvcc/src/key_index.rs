@@ -98,9 +98,9 @@ struct Histories {
 enum Remaining {
     Nothing,
     /// Only versions that are still readable.
-    Rest,
+    Readable,
     /// Also versions that a further step must remove.
-    More,
+    Removable,
 }
 
 impl Histories {
@@ -166,28 +166,28 @@ impl Histories {
         older_max: usize,
         mut dropped: impl FnMut(&Version),
     ) -> Remaining {
-        let gone = |v: &Version| !v.is_live() && v.main < floor;
+        let is_removable = |v: &Version| !v.is_live() && v.main < floor;
 
-        if let Some(older) = self.lists.get_mut(newest.history as usize) {
-            let up_to = older.partition_point(|v| v.main <= floor);
+        if let Some(history) = self.lists.get_mut(newest.history as usize) {
+            let up_to_floor = history.partition_point(|v| v.main <= floor);
             let keep_from = if newest.main <= floor {
-                older.len()
+                history.len()
             } else {
                 // Keep the last version up to the floor, unless it is a removable tombstone.
-                up_to.saturating_sub(1) + usize::from(up_to > 0 && gone(&older[up_to - 1]))
+                up_to_floor.saturating_sub(1) + usize::from(up_to_floor > 0 && is_removable(&history[up_to_floor - 1]))
             };
-            older.drain(..keep_from.min(older_max)).for_each(|version| dropped(&version));
+            history.drain(..keep_from.min(older_max)).for_each(|version| dropped(&version));
             if keep_from > older_max {
-                return Remaining::More;
+                return Remaining::Removable;
             }
             self.shrink(newest);
         }
 
-        if newest.history == NO_HISTORY && gone(newest) {
+        if newest.history == NO_HISTORY && is_removable(newest) {
             dropped(newest);
             return Remaining::Nothing;
         }
-        Remaining::Rest
+        Remaining::Readable
     }
 }
 
@@ -267,7 +267,7 @@ struct LeafLocation {
 }
 
 impl KeyIndex {
-    fn place(&self, key: &[u8]) -> Option<LeafLocation> {
+    fn find_leaf(&self, key: &[u8]) -> Option<LeafLocation> {
         let branch = self.branches.partition_point(|b| *b.start <= *key).saturating_sub(1);
         let leaf = match self.branches.get(branch)?.leaves.find(key) {
             Ok(at) => at,
@@ -288,37 +288,37 @@ impl KeyIndex {
             }
         }
 
-        let place = self.place(key)?;
-        self.last_written = place;
-        Some((place, self.leaf(place)?.find(key)))
+        let location = self.find_leaf(key)?;
+        self.last_written = location;
+        Some((location, self.leaf(location)?.find(key)))
     }
 
-    fn leaf(&self, place: LeafLocation) -> Option<&Leaf> {
-        self.branches.get(place.branch)?.leaves.item(place.leaf)
+    fn leaf(&self, location: LeafLocation) -> Option<&Leaf> {
+        self.branches.get(location.branch)?.leaves.item(location.leaf)
     }
 
-    fn leaf_mut(&mut self, place: LeafLocation) -> Option<&mut Leaf> {
-        self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)
+    fn leaf_mut(&mut self, location: LeafLocation) -> Option<&mut Leaf> {
+        self.branches.get_mut(location.branch)?.leaves.item_mut(location.leaf)
     }
 
-    fn next_leaf(&self, place: LeafLocation) -> Option<LeafLocation> {
-        let branch = self.branches.get(place.branch)?;
-        if place.leaf + 1 < branch.leaves.len() {
-            return Some(LeafLocation { leaf: place.leaf + 1, ..place });
+    fn next_leaf(&self, location: LeafLocation) -> Option<LeafLocation> {
+        let branch = self.branches.get(location.branch)?;
+        if location.leaf + 1 < branch.leaves.len() {
+            return Some(LeafLocation { leaf: location.leaf + 1, ..location });
         }
-        Some(LeafLocation { branch: place.branch + 1, leaf: 0 }).filter(|p| p.branch < self.branches.len())
+        Some(LeafLocation { branch: location.branch + 1, leaf: 0 }).filter(|p| p.branch < self.branches.len())
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Versions<'_>> {
-        let leaf = self.leaf(self.place(key)?)?;
+        let leaf = self.leaf(self.find_leaf(key)?)?;
         let newest = leaf.item(leaf.find(key).ok()?)?;
         Some(Versions { newest, histories: &self.histories })
     }
 
     /// The newest version of a key.
     pub(crate) fn newest_mut(&mut self, key: &[u8]) -> Option<&mut Version> {
-        let (place, found) = self.seek(key)?;
-        self.leaf_mut(place)?.item_mut(found.ok()?)
+        let (location, found) = self.seek(key)?;
+        self.leaf_mut(location)?.item_mut(found.ok()?)
     }
 
     /// The number of keys, including deleted ones that compaction has not removed.
@@ -338,7 +338,8 @@ impl KeyIndex {
         mut version: Version,
         finish: impl FnOnce(&mut Version, Option<&Version>),
     ) -> Option<Version> {
-        let Some((place, found)) = self.seek(key) else {
+        let Some((location, search)) = self.seek(key) else {
+            // The index is empty.
             finish(&mut version, None);
             let mut leaf = Leaf::new();
             let mut leaves = Block::new();
@@ -346,111 +347,112 @@ impl KeyIndex {
             leaves.insert(0, key, leaf);
             self.branches.push(Branch { start: Box::default(), leaves });
             self.keys = 1;
-            self.record(LeafLocation { branch: 0, leaf: 0 }, None, Some(&version));
+            self.update_tallies(LeafLocation { branch: 0, leaf: 0 }, None, Some(&version));
             return None;
         };
 
-        let leaf = self.branches[place.branch].leaves.item_mut(place.leaf)?;
-        match found {
+        let leaf = self.branches[location.branch].leaves.item_mut(location.leaf)?;
+        match search {
             Ok(at) => {
                 let newest = leaf.item_mut(at)?;
                 let before = *newest;
                 finish(&mut version, Some(&before));
                 self.histories.push(newest, version);
-                self.record(place, Some(&before), Some(&version));
+                self.update_tallies(location, Some(&before), Some(&version));
                 Some(before)
             }
             Err(at) => {
                 finish(&mut version, None);
                 leaf.insert(at, key, version);
                 self.keys += 1;
-                self.record(place, None, Some(&version));
-                self.split_leaf(place);
+                self.update_tallies(location, None, Some(&version));
+                self.split_leaf(location);
                 None
             }
         }
     }
 
-    fn split_leaf(&mut self, place: LeafLocation) {
-        let Some(branch) = self.branches.get_mut(place.branch) else { return };
-        let last = place.leaf + 1 == branch.leaves.len();
-        let Some(leaf) = branch.leaves.item_mut(place.leaf) else { return };
+    /// Splits the leaf if it is too large, and then its branch if that is.
+    fn split_leaf(&mut self, location: LeafLocation) {
+        let Some(branch) = self.branches.get_mut(location.branch) else { return };
+        let is_last_leaf = location.leaf + 1 == branch.leaves.len();
+        let Some(leaf) = branch.leaves.item_mut(location.leaf) else { return };
         if !leaf.needs_split(LEAF_KEYS_MAX) {
             return;
         }
 
         // Split only the last key off the last leaf, so that sequential inserts leave full leaves.
-        let mut tail = leaf.split_off(if last { leaf.len() - 1 } else { leaf.len() / 2 });
+        let mut tail = leaf.split_off(if is_last_leaf { leaf.len() - 1 } else { leaf.len() / 2 });
         tail.tally = leaf.tally.split_off(tail.items().iter().filter(|version| version.is_live()).count());
 
-        if place.leaf == 0 {
+        if location.leaf == 0 {
             // The first leaf may hold keys below its separator, so update that.
             let first = leaf.key(0).to_vec();
             let leaf = branch.leaves.remove(0);
             branch.leaves.insert(0, &first, leaf);
         }
         let start = tail.key(0).to_vec();
-        branch.leaves.insert(place.leaf + 1, &start, tail);
+        branch.leaves.insert(location.leaf + 1, &start, tail);
 
         if branch.leaves.needs_split(BRANCH_LEAVES_MAX) {
             let len = branch.leaves.len();
-            let last = place.branch + 1 == self.branches.len();
-            let head = &mut self.branches[place.branch].leaves;
-            let mut leaves = head.split_off(if last { len - 1 } else { len / 2 });
+            let is_last_branch = location.branch + 1 == self.branches.len();
+            let head = &mut self.branches[location.branch].leaves;
+            let mut leaves = head.split_off(if is_last_branch { len - 1 } else { len / 2 });
             leaves.tally = head.tally.split_off(leaves.items().iter().map(|leaf| leaf.tally.live()).sum());
             let start = leaves.key(0).to_vec().into();
-            self.branches.insert(place.branch + 1, Branch { start, leaves });
+            self.branches.insert(location.branch + 1, Branch { start, leaves });
         }
     }
 
     /// Removes a key's newest version. Returns it, and the version that is now the newest.
     pub(crate) fn pop(&mut self, key: &[u8]) -> Option<(Version, Option<Version>)> {
-        let place = self.place(key)?;
-        let leaf = self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)?;
+        let location = self.find_leaf(key)?;
+        let leaf = self.branches.get_mut(location.branch)?.leaves.item_mut(location.leaf)?;
         let at = leaf.find(key).ok()?;
         let newest = leaf.item_mut(at)?;
         let popped = *newest;
         if self.histories.pop(newest) {
             let newest = *newest;
-            self.record(place, Some(&popped), Some(&newest));
+            self.update_tallies(location, Some(&popped), Some(&newest));
             return Some((popped, Some(newest)));
         }
         leaf.remove(at);
-        self.record(place, Some(&popped), None);
+        self.update_tallies(location, Some(&popped), None);
         self.keys -= 1;
-        self.merge_or_remove_leaf(place);
+        self.merge_or_remove_leaf(location);
         Some((popped, None))
     }
 
     /// Removes an empty leaf, or merges a small one with the next.
-    fn merge_or_remove_leaf(&mut self, place: LeafLocation) {
-        let Some(branch) = self.branches.get_mut(place.branch) else { return };
+    fn merge_or_remove_leaf(&mut self, location: LeafLocation) {
+        let Some(branch) = self.branches.get_mut(location.branch) else { return };
         let leaf_len = |at: usize| branch.leaves.item(at).map_or(usize::MAX, |leaf| leaf.len());
-        let here = leaf_len(place.leaf);
-        let next = leaf_len(place.leaf + 1);
+        let here = leaf_len(location.leaf);
+        let next = leaf_len(location.leaf + 1);
         if here == 0 {
-            branch.leaves.remove(place.leaf);
+            branch.leaves.remove(location.leaf);
             if branch.leaves.len() == 0 {
-                self.branches.remove(place.branch);
+                self.branches.remove(location.branch);
                 if let Some(first) = self.branches.first_mut() {
                     first.start = Box::default();
                 }
             }
         } else if here < LEAF_KEYS_MIN && next.saturating_add(here) <= LEAF_KEYS_MAX * 3 / 4 {
-            let next = branch.leaves.remove(place.leaf + 1);
-            if let Some(leaf) = branch.leaves.item_mut(place.leaf) {
+            let next = branch.leaves.remove(location.leaf + 1);
+            if let Some(leaf) = branch.leaves.item_mut(location.leaf) {
                 let tally = leaf.tally.merged(next.tally);
                 leaf.append(next);
                 leaf.tally = tally;
             }
-            self.split_leaf(place);
+            self.split_leaf(location);
         }
     }
 
     /// The leaf of `key`, and the offset in it of the first key that is not below it or, with `after`, is above it.
     fn locate(&self, key: &[u8], after: bool) -> Option<(LeafLocation, usize)> {
-        let place = self.place(key)?;
-        Some((place, self.leaf(place)?.find(key).map_or_else(|at| at, |at| at + usize::from(after))))
+        let location = self.find_leaf(key)?;
+        Some((location, self.leaf(location)?.find(key).map_or_else(|at| at, |at| at + usize::from(after))))
     }
 
     /// Where the keys of `range` after `after` begin.
@@ -466,9 +468,10 @@ impl KeyIndex {
         after: Option<&[u8]>,
         mut each: impl FnMut(KeyParts<'a>, Versions<'a>) -> ControlFlow<B>,
     ) -> Option<B> {
-        let (mut place, mut start) = self.locate_start(range, after)?;
+        let (mut location, mut start) = self.locate_start(range, after)?;
         loop {
-            let leaf = self.leaf(place)?;
+            let leaf = self.leaf(location)?;
+            // The end of a range is exclusive, but a single key is included.
             let stop = match range.stop() {
                 None => leaf.len(),
                 Some(stop) => leaf.find(stop).map_or_else(|at| at, |at| at + usize::from(range.single().is_some())),
@@ -484,7 +487,7 @@ impl KeyIndex {
             if stop < leaf.len() {
                 return None;
             }
-            place = self.next_leaf(place)?;
+            location = self.next_leaf(location)?;
             start = 0;
         }
     }
@@ -499,48 +502,48 @@ impl KeyIndex {
         floor: Revision,
         mut dropped: impl FnMut(&Version),
     ) -> Option<Box<[u8]>> {
-        let mut next = from.to_vec();
+        let mut resume_at = from.to_vec();
         let mut scanned = 0;
-        let mut versions = 0;
+        let mut removed = 0;
         loop {
-            let mut place = self.place(&next)?;
-            let leaf = self.leaf(place)?;
-            let mut at = leaf.find(&next).unwrap_or_else(|at| at);
+            let mut location = self.find_leaf(&resume_at)?;
+            let leaf = self.leaf(location)?;
+            let mut at = leaf.find(&resume_at).unwrap_or_else(|at| at);
             if at >= leaf.len() {
-                place = self.next_leaf(place)?;
+                location = self.next_leaf(location)?;
                 at = 0;
             }
 
-            let leaf = self.branches.get_mut(place.branch)?.leaves.item_mut(place.leaf)?;
+            let leaf = self.branches.get_mut(location.branch)?.leaves.item_mut(location.leaf)?;
             // The smallest key after this leaf's keys.
-            next = leaf.key(leaf.len() - 1).to_vec();
-            next.push(0);
+            resume_at = leaf.key(leaf.len() - 1).to_vec();
+            resume_at.push(0);
 
-            while versions < STEP_VERSIONS_MAX
+            while removed < STEP_VERSIONS_MAX
                 && let Some(newest) = leaf.item_mut(at)
             {
                 scanned += 1;
-                let left = self.histories.compact(newest, floor, STEP_VERSIONS_MAX - versions, |version| {
-                    versions += 1;
+                let remaining = self.histories.compact(newest, floor, STEP_VERSIONS_MAX - removed, |version| {
+                    removed += 1;
                     dropped(version);
                 });
-                match left {
+                match remaining {
                     Remaining::Nothing => {
                         leaf.remove(at);
                         self.keys -= 1;
                     }
-                    Remaining::Rest => at += 1,
-                    Remaining::More => {}
+                    Remaining::Readable => at += 1,
+                    Remaining::Removable => {}
                 }
             }
 
             if at < leaf.len() {
-                next = leaf.key(at).to_vec();
+                resume_at = leaf.key(at).to_vec();
             }
 
-            self.merge_or_remove_leaf(place);
-            if scanned >= budget || versions >= STEP_VERSIONS_MAX {
-                return Some(next.into());
+            self.merge_or_remove_leaf(location);
+            if scanned >= budget || removed >= STEP_VERSIONS_MAX {
+                return Some(resume_at.into());
             }
         }
     }

@@ -98,29 +98,29 @@ impl Store {
 
     /// The keys attached to a lease at the visible revision, in order.
     pub fn lease_keys(&self, id: LeaseId) -> KeyList {
-        let in_flight = self.pending.iter().flat_map(|p| p.entry.mutations.iter()).filter_map(|m| match m {
+        let pending_keys = self.pending.iter().flat_map(|p| p.entry.mutations.iter()).filter_map(|m| match m {
             Mutation::Put { key, .. } | Mutation::Delete { key } => Some(&**key),
             _ => None,
         });
-        let in_flight: BTreeSet<&[u8]> = in_flight.collect();
+        let pending_keys: BTreeSet<&[u8]> = pending_keys.collect();
 
         // Any other key is attached at the visible revision if it is at the head.
         let at_head = self.lessor.get(id).map(|lease| lease.keys.iter()).unwrap_or_default().map(|key| &**key);
-        if in_flight.is_empty() {
+        if pending_keys.is_empty() {
             return at_head.collect();
         }
 
-        let settled = at_head.filter(|key| !in_flight.contains(key));
+        let unchanged = at_head.filter(|key| !pending_keys.contains(key));
         let is_attached = |key: &&[u8]| {
             let version = self.index.get(key).and_then(|versions| versions.at(self.visible.revision));
             id.0 != 0 && version.is_some_and(|v| v.lease == id)
         };
-        let mut keys: Vec<&[u8]> = in_flight.iter().copied().filter(is_attached).collect();
+        let mut keys: Vec<&[u8]> = pending_keys.iter().copied().filter(is_attached).collect();
         if keys.is_empty() {
-            return settled.collect();
+            return unchanged.collect();
         }
 
-        keys.extend(settled);
+        keys.extend(unchanged);
         keys.sort();
         keys.into_iter().collect()
     }

@@ -289,18 +289,20 @@ impl Lessor {
     /// than `max`.
     pub(crate) fn expired(&mut self, now_ms: u64, max: usize, visible: LogIndex) -> Vec<LeaseId> {
         // A grant that becomes visible later in this check is still new at the next one.
-        let (_, visible) = *self.check.insert(self.check.filter(|(at, _)| *at == now_ms).unwrap_or((now_ms, visible)));
-        let again = now_ms.saturating_add(EXPIRE_RETRY_MS);
+        let running_check = self.check.filter(|(at, _)| *at == now_ms);
+        let (_, visible_at_start) = *self.check.insert(running_check.unwrap_or((now_ms, visible)));
+        let retry_at = now_ms.saturating_add(EXPIRE_RETRY_MS);
 
-        let mut over = Vec::new();
-        let mut last = None;
-        while over.len() < max {
-            // An extended lease is due again at once if the clock has saturated.
-            let Some((_, id)) = self.due.first().copied().filter(|next| next.0 <= now_ms && Some(*next) > last) else {
-                self.visible_at_last_check = Some(visible);
+        let mut expired = Vec::new();
+        let mut popped: Option<(u64, LeaseId)> = None;
+        while expired.len() < max {
+            // An extended lease is due again at once if the clock has saturated, so the queue must move past `popped`.
+            let is_due = |next: &(u64, LeaseId)| next.0 <= now_ms && Some(*next) > popped;
+            let Some((_, id)) = self.due.first().copied().filter(is_due) else {
+                self.visible_at_last_check = Some(visible_at_start);
                 break;
             };
-            last = self.due.pop_first();
+            popped = self.due.pop_first();
             if self.read_timer(id) {
                 continue;
             }
@@ -313,11 +315,11 @@ impl Lessor {
                 continue;
             }
 
-            lease.due_ms = Some(again);
-            self.due.insert((again, id));
-            over.push(id);
+            lease.due_ms = Some(retry_at);
+            self.due.insert((retry_at, id));
+            expired.push(id);
         }
-        over
+        expired
     }
 
     /// Up to `max` leases that are due for a checkpoint.

@@ -132,10 +132,10 @@ impl Store {
         if let Some(before) = self.index.push(key, new, |_, _| {}) {
             // Compaction removes only a key's oldest rows, so the remaining versions must be consecutive. A
             // migration that copies etcd again continues after a tombstone with a version from before this revision.
-            let follows = before.version + 1;
-            let is_live = before.is_live();
-            let is_copied = !is_live && create < row.revision;
-            if (version != follows && !is_copied) || (is_live && create != before.create) {
+            let is_copied = !before.is_live() && create < row.revision;
+            let skips_version = version != before.version + 1 && !is_copied;
+            let changes_create_revision = before.is_live() && create != before.create;
+            if skips_version || changes_create_revision {
                 self.index.pop(key);
                 return diverged(format!(
                     "row {} puts version {version} since {create} of a key, after version {} since {}",
@@ -176,12 +176,11 @@ impl Store {
                 return Ok(());
             }
 
-            let replaced = Arc::make_mut(&mut self.head_records).apply(record, position);
-            self.dead(
-                row,
-                replaced.map_err(|error| ApplyError::Diverged { index: row.index, what: error.to_string() })?,
-            );
-            self.dead(row, record.value.is_empty().then_some(position));
+            let applied = Arc::make_mut(&mut self.head_records).apply(record, position);
+            let replaced =
+                applied.map_err(|error| ApplyError::Diverged { index: row.index, what: error.to_string() })?;
+            self.mark_dead(row, replaced);
+            self.mark_dead(row, record.value.is_empty().then_some(position));
             self.superseded.record_bytes += mutation.payload_bytes();
             return Ok(());
         }
@@ -193,38 +192,39 @@ impl Store {
             }
             Mutation::Delete { key } => self.load_delete(row, key),
             Mutation::LeaseGrant { id, ttl_seconds } => match self.lessor.regrant(*id, *ttl_seconds, Some(position)) {
-                Some((_, before)) => self.dead(row, before),
+                Some((_, before)) => self.mark_dead(row, before),
                 None => self.lessor.grant(*id, *ttl_seconds, (row.index, position)),
             },
             Mutation::LeaseRevoke { id } => {
                 if let Some(lease) = self.lessor.remove(*id) {
-                    self.dead(row, Some(lease.granted.1));
-                    self.dead(row, lease.regranted);
-                    self.dead(row, lease.checkpoint);
+                    self.mark_dead(row, Some(lease.granted.1));
+                    self.mark_dead(row, lease.regranted);
+                    self.mark_dead(row, lease.checkpoint);
                 }
-                self.dead(row, Some(position));
+                self.mark_dead(row, Some(position));
             }
             Mutation::LeaseCheckpoint { id, remaining_seconds } => {
                 match self.lessor.checkpoint(*id, *remaining_seconds, Some(position)) {
-                    Some((_, before)) => self.dead(row, before),
-                    None => self.dead(row, Some(position)),
+                    Some((_, before)) => self.mark_dead(row, before),
+                    None => self.mark_dead(row, Some(position)),
                 }
             }
             Mutation::Compact { revision } => {
                 let before = self.compact_row.replace(position);
-                self.dead(row, before);
+                self.mark_dead(row, before);
                 self.head.compact = self.head.compact.max(*revision);
             }
             Mutation::Alarm { member_id, alarm, active } => {
                 let before = self.alarms.set(*member_id, *alarm, active.then_some(position));
-                self.dead(row, before);
-                self.dead(row, (!active).then_some(position));
+                self.mark_dead(row, before);
+                self.mark_dead(row, (!active).then_some(position));
             }
         }
         Ok(())
     }
 
-    fn dead(&mut self, row: &RowMeta<'_>, position: Option<Position>) {
+    /// Records that `row` has superseded the row at `position`, if there is one.
+    fn mark_dead(&mut self, row: &RowMeta<'_>, position: Option<Position>) {
         let dead = position.map(|position| DeadRow { by: row.index, revision: row.revision, position });
         self.dead_rows.extend(dead);
     }

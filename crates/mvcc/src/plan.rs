@@ -30,7 +30,8 @@ impl Store {
         plan: &Plan,
     ) -> Result<(Evaluated, Vec<PlanConflict>), Error> {
         let WritePlanRequest { writes, skip_conflicts } = &plan.request;
-        self.check_alarms_for(writes.iter().any(|write| !write.delete), !writes.is_empty())?;
+        let has_put = writes.iter().any(|write| !write.delete);
+        self.check_alarms_for(has_put, !writes.is_empty())?;
 
         let mut accepted = Vec::with_capacity(writes.len());
         let mut conflicts = vec![];
@@ -45,6 +46,7 @@ impl Store {
         }
 
         let bytes_max = self.config.entry_bytes_max;
+        // The records of the plan and of the writer precede the writes.
         let mut effects = Effects::new(self, accepted.len() + 2, bytes_max).by(writer);
         if let Err(error) = run(&mut effects, &accepted) {
             effects.abort();

@@ -214,12 +214,9 @@ impl Store {
 
     /// Checks the mutations of the entry being evaluated, which are already charged and begin at `first`.
     pub(crate) fn check_quotas(&mut self, first: Position, mutations: &[Mutation]) -> Result<(), Error> {
+        let overstates_usage = self.compacted_physically() < self.ledger.loaded_compaction;
         // etcd has already acknowledged the writes of a migration.
-        if self.ledger.charges.is_empty()
-            || self.compacted_physically() < self.ledger.loaded_compaction
-            || self.is_migrating()
-            || self.ledger.is_waived
-        {
+        if self.ledger.charges.is_empty() || overstates_usage || self.is_migrating() || self.ledger.is_waived {
             return Ok(());
         }
 
@@ -236,6 +233,7 @@ impl Store {
             let excess_bytes = account.counters.get(&charge.prefix).map_or(0, |bytes| bytes.saturating_sub(limit));
 
             if excess_bytes > 0 {
+                // A request counts as one refusal, against the quota of its first refused put.
                 account.refusals += u64::from(self.ledger.refused.is_empty());
                 let replaced =
                     if is_update { self.index.get(key).and_then(|all| all.before(Position(position))) } else { None };

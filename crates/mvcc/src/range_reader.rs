@@ -132,7 +132,8 @@ impl RangeReader {
         let limit = usize::try_from(request.limit).ok().filter(|l| *l > 0).unwrap_or(usize::MAX);
 
         let in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
-        let fetch = if filters.is_some() || (order != SortOrder::None && !in_key_order) {
+        let sorts_whole_range = order != SortOrder::None && !in_key_order;
+        let fetch = if filters.is_some() || sorts_whole_range {
             usize::MAX
         } else if in_key_order {
             limit
@@ -173,15 +174,7 @@ impl RangeReader {
             return Ok(true);
         }
 
-        let at = match &self.started {
-            Some(started) => started.at,
-            None => {
-                let at = self.requested.unwrap_or(store.visible.revision);
-                store.check_revision(at)?;
-                self.started = Some(Started { at, header: store.visible.revision, pin: None });
-                at
-            }
-        };
+        let at = self.start(store)?;
 
         if let Some(key) = self.range.single() {
             if let Some(version) = store.index.get(key).and_then(|versions| versions.at(at)) {
@@ -197,6 +190,7 @@ impl RangeReader {
         }
 
         let after = self.after.take();
+        // The range is moved out during the scan, which borrows all of `self`.
         let range = std::mem::replace(&mut self.range, KeyRange::new(&[], &[]));
         let mut cost = 0;
         let mut stopped_at = None;
@@ -243,6 +237,17 @@ impl RangeReader {
             }
         }
         Ok(self.done)
+    }
+
+    /// Returns the read revision, which the first call fixes.
+    fn start(&mut self, store: &Store) -> Result<Revision, Error> {
+        if let Some(started) = &self.started {
+            return Ok(started.at);
+        }
+        let at = self.requested.unwrap_or(store.visible.revision);
+        store.check_revision(at)?;
+        self.started = Some(Started { at, header: store.visible.revision, pin: None });
+        Ok(at)
     }
 
     /// Continues the read in `store`, which has replaced the previous store. Fails if the read revision is not readable

@@ -5,7 +5,7 @@ use crate::alarms::Alarms;
 use crate::compaction::Compaction;
 use crate::key_index::{KeyIndex, Version};
 use crate::last_writer::{LastWriter, WriterRow};
-use crate::lessor::{Lease, Lessor};
+use crate::lessor::Lessor;
 use crate::pins::{Pin, Pins};
 use crate::prefix_quota::Ledger;
 use crate::superseded::Superseded;
@@ -359,9 +359,5 @@ impl Store {
     /// The key's version at the head, unless it is deleted.
     pub(crate) fn head_version(&self, key: &[u8]) -> Option<&Version> {
         self.index.get(key).map(|versions| versions.newest()).filter(|v| v.is_live())
-    }
-
-    pub(crate) fn take_revoked(&mut self, id: LeaseId, by: LogIndex, lease: Lease) {
-        self.lessor.keep_revoked(id, by, lease);
     }
 }

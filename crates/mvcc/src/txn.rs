@@ -25,8 +25,7 @@ pub(crate) fn run(
     let before = store.head;
     let mut budget = ScanBudget(store.config.txn_scan_keys_max);
     let path = Compares { store, at: before.revision, values, budget: &mut budget }.path(txn)?;
-    let ops = branch(txn, &path, &mut 0);
-    check_ops(ops, &path, &mut 1, (before.revision, before.compact), &|put| check_put(store, put))?;
+    check_ops(txn, &path, &mut 0, (before.revision, before.compact), &|put| check_put(store, put))?;
     Run { effects, values, path: &path, budget, allowance }.txn(txn, &mut 0)
 }
 
@@ -51,13 +50,13 @@ fn check_put(store: &Store, put: &PutRequest) -> Result<(), Error> {
 /// Validates the chosen operations in order, against the state before the transaction. Of several errors, the client
 /// gets the first, as in etcd. Negative revisions get no special treatment.
 pub(crate) fn check_ops(
-    ops: &[RequestOp],
+    txn: &TxnRequest,
     path: &Path,
-    at: &mut usize,
+    path_index: &mut usize,
     (current, compact): (Revision, Revision),
-    put: &dyn Fn(&PutRequest) -> Result<(), Error>,
+    validate_put: &dyn Fn(&PutRequest) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    for op in ops {
+    for op in branch(txn, path, path_index) {
         match &op.request {
             Some(Request::RequestRange(range)) if range.revision != 0 => {
                 if range.revision > current.0 {
@@ -67,17 +66,15 @@ pub(crate) fn check_ops(
                     return Err(Error::Compacted);
                 }
             }
-            Some(Request::RequestPut(request)) => put(request)?,
-            Some(Request::RequestTxn(txn)) => {
-                let ops = branch(txn, path, at);
-                check_ops(ops, path, at, (current, compact), put)?;
-            }
+            Some(Request::RequestPut(request)) => validate_put(request)?,
+            Some(Request::RequestTxn(nested)) => check_ops(nested, path, path_index, (current, compact), validate_put)?,
             _ => {}
         }
     }
     Ok(())
 }
 
+/// Reads a range of a transaction in one step, and charges its scan to `budget` and its memory to `allowance`.
 fn read(
     store: &Store,
     range: &RangeRequest,
@@ -91,17 +88,18 @@ fn read(
     let scanned = reader.step_within(store, budget.0)?;
     budget.0 = budget.0.checked_sub(scanned).ok_or(Error::TooManyOps)?;
     allowance.spend(&reader)?;
+    // A discarded result is charged for the values that its sort would have read.
     for _ in 0..reader.discarded().unwrap_or(0) {
         budget.spend_value()?;
     }
 
     // All values are requested, so that a source that fetches them afterwards learns of all at once.
-    let mut found = Vec::new();
+    let mut fetched = Vec::new();
     for at in reader.wanted() {
         budget.spend_value()?;
-        found.push(values.value(at).map_err(|reason| Error::ValueUnreadable { at, reason }));
+        fetched.push(values.value(at).map_err(|reason| Error::ValueUnreadable { at, reason }));
     }
-    reader.fill(found.into_iter().collect::<Result<Vec<_>, _>>()?);
+    reader.fill(fetched.into_iter().collect::<Result<Vec<_>, _>>()?);
     Ok(reader.finish())
 }
 
@@ -114,28 +112,22 @@ struct Run<'r, 's> {
 }
 
 impl Run<'_, '_> {
-    fn txn(&mut self, txn: &TxnRequest, at: &mut usize) -> Result<TxnResult, Error> {
-        let succeeded = self.path.get(*at).copied().unwrap_or(false);
-        let ops = branch(txn, self.path, at);
+    fn txn(&mut self, txn: &TxnRequest, path_index: &mut usize) -> Result<TxnResult, Error> {
+        let succeeded = self.path.get(*path_index).copied().unwrap_or(false);
+        let ops = branch(txn, self.path, path_index);
         let mut responses = Vec::with_capacity(ops.len());
         for op in ops {
-            responses.push(self.op(op, at)?);
+            responses.push(self.op(op, path_index)?);
         }
         Ok(TxnResult { succeeded, responses })
     }
 
-    fn op(&mut self, op: &RequestOp, at: &mut usize) -> Result<OpResult, Error> {
+    fn op(&mut self, op: &RequestOp, path_index: &mut usize) -> Result<OpResult, Error> {
         Ok(match &op.request {
             Some(Request::RequestRange(range)) => {
+                let store = &*self.effects.store;
                 let revision = self.effects.revision();
-                OpResult::Range(read(
-                    self.effects.store,
-                    range,
-                    revision,
-                    self.values,
-                    &mut self.budget,
-                    self.allowance,
-                )?)
+                OpResult::Range(read(store, range, revision, self.values, &mut self.budget, self.allowance)?)
             }
             Some(Request::RequestPut(put)) => {
                 crate::evaluate::put(self.effects, put, self.values)?;
@@ -146,7 +138,7 @@ impl Run<'_, '_> {
                 let (deleted, prevs) = crate::evaluate::delete_range(self.effects, delete, &mut self.budget)?;
                 OpResult::DeleteRange { deleted, prevs, revision: self.effects.revision() }
             }
-            Some(Request::RequestTxn(txn)) => OpResult::Txn(self.txn(txn, at)?),
+            Some(Request::RequestTxn(txn)) => OpResult::Txn(self.txn(txn, path_index)?),
             None => return Err(Error::KeyNotFound),
         })
     }

@@ -48,20 +48,20 @@ impl TxnReader {
 
         let path = Compares { store, at, values, budget: &mut budget }.path(txn)?;
         let ops = branch(txn, &path, &mut 0);
-        check_ops(ops, &path, &mut 1, (at, store.visible.compact), &|_| Ok(()))?;
+        check_ops(txn, &path, &mut 0, (at, store.visible.compact), &|_| Ok(()))?;
 
         let mut ranges = Vec::with_capacity(ops.len());
-        let mut lowest = at;
+        let mut lowest_revision = at;
         for op in ops {
             if let Some(Request::RequestRange(range)) = &op.request {
                 ranges.push(RangeReader::fixed(range, at, at)?);
                 if range.revision > 0 {
-                    lowest = lowest.min(Revision(range.revision));
+                    lowest_revision = lowest_revision.min(Revision(range.revision));
                 }
             }
         }
 
-        let pin = Some(store.pins.pin(lowest));
+        let pin = Some(store.pins.pin(lowest_revision));
         let succeeded = path.first().copied().unwrap_or(false);
         let allowance = Allowance::new(&store.config);
         Ok(Self { at, succeeded, ranges, next: 0, budget: budget.0, allowance, measured_bytes: 0, pin })
@@ -70,28 +70,28 @@ impl TxnReader {
     /// Scans up to `keys_budget` more keys (at least one), and returns whether all ranges are complete. The caller
     /// holds the read lock.
     pub fn step(&mut self, store: &Store, keys_budget: usize) -> Result<bool, Error> {
-        let mut left = keys_budget.max(1);
+        let mut keys_left = keys_budget.max(1);
         while let Some(range) = self.ranges.get_mut(self.next) {
-            let before = range.scan_cost();
+            let cost_before = range.scan_cost();
             range.keep_at_most(self.allowance.bytes);
             // Allow one key more than the budget, to detect that it is exceeded.
-            let done = range.step(store, left.min(self.budget.saturating_add(1)))?;
+            let done = range.step(store, keys_left.min(self.budget.saturating_add(1)))?;
 
-            let scanned = range.scan_cost() - before;
+            let scanned = range.scan_cost() - cost_before;
             self.budget = self.budget.checked_sub(scanned).ok_or(Error::TooManyOps)?;
-            left = left.saturating_sub(scanned);
+            keys_left = keys_left.saturating_sub(scanned);
             if !done {
                 return Ok(false);
             }
 
             self.allowance.spend(range)?;
             self.next += 1;
-            if left == 0 && self.next < self.ranges.len() {
+            if keys_left == 0 && self.next < self.ranges.len() {
                 return Ok(false);
             }
         }
 
-        // The first run discarded range results, so a second run must collect them.
+        // Range results beyond the memory allowance were only measured, so a second run must collect them.
         if self.allowance.is_exceeded {
             self.ranges.iter_mut().for_each(RangeReader::restart_if_discarded);
             self.measured_bytes = self.allowance.total;

@@ -132,6 +132,7 @@ impl Matcher {
         }
     }
 
+    /// The group of the watchers of `range`, which is created if there is none.
     fn group_of(&mut self, range: KeyRange) -> u32 {
         if let Some(key) = range.single() {
             if let Some(&group) = self.exact.get(key) {
@@ -152,8 +153,8 @@ impl Matcher {
             };
             at = Some(child).filter(|c| *c != NONE);
         }
-        if let Some(found) = at {
-            return found;
+        if let Some(existing) = at {
+            return existing;
         }
 
         let group = self.new_group(range);

@@ -84,9 +84,9 @@ impl Role {
         };
 
         if !self.has_inline_permissions() {
-            let next = self.recorded_numbers().next_back().map_or(0, |last| last.saturating_add(1));
+            let next_number = self.recorded_numbers().next_back().map_or(0, |last| last.saturating_add(1));
             let removed = removed.iter().map(|&number| (grant_name::permission(name, number), vec![]));
-            return removed.chain(added.map(|permission| grant(next, permission))).collect();
+            return removed.chain(added.map(|permission| grant(next_number, permission))).collect();
         }
 
         let kept = self.numbered().filter(|(number, _)| removed.binary_search(number).is_err());
@@ -96,9 +96,9 @@ impl Role {
         }
 
         // The role's own record has inline grants, which are converted.
-        let own = role_record(name, Some(&record::Role { create_revision, permissions: vec![] }));
+        let role_without_grants = role_record(name, Some(&record::Role { create_revision, permissions: vec![] }));
         let grants = (0..).zip(&permissions).map(|(number, permission)| grant(number, permission));
-        std::iter::once(own).chain(grants).collect()
+        std::iter::once(role_without_grants).chain(grants).collect()
     }
 
     /// The records that delete the role. Its own comes last: rows are deleted in this order, and a permission without its

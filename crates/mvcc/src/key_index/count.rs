@@ -47,8 +47,8 @@ pub(crate) struct CountStep<'a> {
 }
 
 impl KeyIndex {
-    /// Updates the tallies after the newest version of a key at `place` changed from `old` to `new`.
-    pub(super) fn record(&mut self, place: LeafLocation, old: Option<&Version>, new: Option<&Version>) {
+    /// Updates the tallies after the newest version of a key at `location` changed from `old` to `new`.
+    pub(super) fn update_tallies(&mut self, location: LeafLocation, old: Option<&Version>, new: Option<&Version>) {
         let [was_live, is_live] = [old, new].map(|version| version.is_some_and(Version::is_live));
         if was_live == is_live {
             return;
@@ -57,9 +57,9 @@ impl KeyIndex {
             tally.live = tally.live + usize::from(is_live) - usize::from(was_live);
             tally.since = new.map_or(tally.since, |version| tally.since.max(version.main));
         };
-        let leaves = &mut self.branches[place.branch].leaves;
+        let leaves = &mut self.branches[location.branch].leaves;
         update(&mut leaves.tally);
-        if let Some(leaf) = leaves.item_mut(place.leaf) {
+        if let Some(leaf) = leaves.item_mut(location.leaf) {
             update(&mut leaf.tally);
         }
     }
@@ -76,22 +76,21 @@ impl KeyIndex {
         let mut step = CountStep::default();
         let first = self.locate_start(range, after);
         let end = range.end().map_or_else(|| self.locate_end(), |end| self.locate(end, false));
-        let Some(((mut place, mut start), (last, last_stop))) = first.zip(end).filter(|(first, end)| first < end)
-        else {
-            return step;
-        };
+        let Some((first, end)) = first.zip(end).filter(|(first, end)| first < end) else { return step };
+        let (mut location, mut start) = first;
+        let (last_leaf, last_stop) = end;
 
         loop {
-            let leaves = &self.branches[place.branch].leaves;
-            let is_whole_branch = (place.leaf, start) == (0, 0) && place.branch < last.branch;
+            let leaves = &self.branches[location.branch].leaves;
+            let is_whole_branch = (location.leaf, start) == (0, 0) && location.branch < last_leaf.branch;
             if is_whole_branch && let Some(live) = leaves.tally.at(revision) {
                 step.keys += live;
-                place.branch += 1;
+                location.branch += 1;
                 continue;
             }
 
-            let leaf = &leaves.items()[place.leaf];
-            let versions = &leaf.items()[start..if place == last { last_stop } else { leaf.len() }];
+            let leaf = &leaves.items()[location.leaf];
+            let versions = &leaf.items()[start..if location == last_leaf { last_stop } else { leaf.len() }];
             let is_whole_leaf = versions.len() == leaf.len();
             if is_whole_leaf && let Some(live) = leaf.tally.at(revision) {
                 step.keys += live;
@@ -102,15 +101,15 @@ impl KeyIndex {
                 step.cost += versions.len();
             }
 
-            if place >= last {
+            if location >= last_leaf {
                 return step;
             }
-            let Some(next) = self.next_leaf(place) else { return step };
+            let Some(next) = self.next_leaf(location) else { return step };
             if step.cost >= budget.max(1) {
                 step.stopped_at = Some(leaf.key(leaf.len() - 1));
                 return step;
             }
-            place = next;
+            location = next;
             start = 0;
         }
     }
