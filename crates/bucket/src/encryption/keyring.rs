@@ -138,13 +138,13 @@ impl KeySettings {
                 }
             }
 
-            let mut kind = ErrorKind::Refused;
+            let mut is_transient = false;
             let mut reasons = vec![];
             while let Some((name, unwrapped)) = attempts.next().await {
                 match unwrapped {
                     Ok(key) => return Ok(key),
                     Err(failure) => {
-                        kind = if failure.kind == ErrorKind::Refused { kind } else { ErrorKind::Unavailable };
+                        is_transient |= failure.kind != ErrorKind::Refused;
                         reasons.push(format!("{name}: {}", failure.reason));
                     }
                 }
@@ -156,6 +156,7 @@ impl KeySettings {
             let wrapped_by = object.wrapped_by().join(" or ");
             let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
             let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
+            let kind = if is_transient { ErrorKind::Unavailable } else { ErrorKind::Refused };
             Err(BucketError::new(kind, "unwrap", layout::data_key(id), reason))
         })
     }
@@ -310,7 +311,8 @@ impl Keyring {
             let id = match stored.iter().max_by_key(|object| object.created_at) {
                 Some(newest) => {
                     let wrappings = self.settings.wrap(&*self.key(newest.id).await?).await?;
-                    if wrappings.iter().any(|wrapping| !newest.wrapped_by().contains(&wrapping.key.as_str())) {
+                    let is_new = |wrapping: &Wrapping| !newest.wrapped_by().contains(&wrapping.key.as_str());
+                    if wrappings.iter().any(is_new) {
                         manage::rewrap(&*self.bucket, &self.settings, newest.id, Others::Keep).await?;
                     }
                     newest.id

@@ -117,44 +117,33 @@ pub async fn rewrap_below(
     let (stored, version) = KeyObject::read_below(bucket, prefix, id).await?;
     let key = settings.unwrap(&stored).await?;
 
-    let mut new = Vec::<Wrapping>::new();
+    let mut renewed = Vec::<Wrapping>::new();
     let mut kept = Vec::<Wrapping>::new();
     let mut not_renewed: Vec<BucketError> = vec![];
-    for alone in settings.each() {
-        let refusal = match alone.wrap(&key).await {
-            Ok(wrappings) => {
-                new.extend(wrappings);
-                continue;
-            }
+    for wrapping_key in settings.each() {
+        match wrapping_key.wrap(&key).await {
+            Ok(wrappings) => renewed.extend(wrappings),
             Err(error) if error.is_retryable() => return Err(error),
-            Err(error) => error,
-        };
-
-        let known = kept.len();
-        for wrapping in &stored.wrappings {
-            let single = KeyObject { wrappings: vec![wrapping.clone()], ..stored.clone() };
-            match alone.unwrap(&single).await {
-                Ok(_) => kept.push(wrapping.clone()),
-                Err(error) if error.is_retryable() => return Err(error),
-                Err(_) => {}
+            Err(refusal) => {
+                let opened = wrappings_opened_by(&wrapping_key, &stored).await?;
+                if opened.is_empty() {
+                    return Err(refusal);
+                }
+                kept.extend(opened);
+                not_renewed.push(refusal);
             }
         }
-        if kept.len() == known {
-            return Err(refusal);
-        }
-        not_renewed.push(refusal);
     }
 
-    let no_key_wrapped = new.is_empty();
+    let no_key_wrapped = renewed.is_empty();
     if no_key_wrapped && let Some(refusal) = not_renewed.first() {
         return Err(refusal.clone());
     }
 
     let mut object = stored.clone();
-    object
-        .wrappings
-        .retain(|old| (others == Others::Keep || kept.contains(old)) && new.iter().all(|new| new.key != old.key));
-    object.wrappings.extend(new);
+    object.wrappings.retain(|old| others == Others::Keep || kept.contains(old));
+    object.wrappings.retain(|old| renewed.iter().all(|new| new.key != old.key));
+    object.wrappings.extend(renewed);
     if !object.write_below(bucket, prefix, Some(&version)).await? {
         return Err(changed_meanwhile(id));
     }
@@ -164,33 +153,47 @@ pub async fn rewrap_below(
     Ok(Rewrapped { object, dropped, not_renewed })
 }
 
+/// The wrappings of `stored` that `settings` can unwrap. Fails only on a transient error.
+async fn wrappings_opened_by(settings: &KeySettings, stored: &KeyObject) -> Result<Vec<Wrapping>> {
+    let mut opened = vec![];
+    for wrapping in &stored.wrappings {
+        let single = KeyObject { wrappings: vec![wrapping.clone()], ..stored.clone() };
+        match settings.unwrap(&single).await {
+            Ok(_) => opened.push(wrapping.clone()),
+            Err(error) if error.is_retryable() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(opened)
+}
+
 /// Adds the wrappings of `object` to the key in `backup`. It removes and replaces none, because nothing shows that the
 /// source's wrappings work, or that their keys still exist.
 pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
     let name = layout::data_key(object.id);
-    let present = retried(backup, || backup.get(&name)).await?;
+    let stored = retried(backup, || backup.get(&name)).await?;
 
-    let merged = match present.as_ref().map(|present| KeyObject::from_json(&present.bytes)) {
-        Some(Ok(mut own)) if own.id == object.id => {
-            let known = own.wrappings.len();
+    let merged = match stored.as_ref().map(|stored| KeyObject::from_json(&stored.bytes)) {
+        Some(Ok(mut in_backup)) if in_backup.id == object.id => {
+            let count_before = in_backup.wrappings.len();
             for wrapping in &object.wrappings {
-                let is_renewal = own.wrappings.iter().any(|own| own.key == wrapping.key);
+                let is_renewal = in_backup.wrappings.iter().any(|earlier| earlier.key == wrapping.key);
                 let limit = if is_renewal { RENEWED_WRAPPINGS_MAX } else { WRAPPINGS_MAX };
-                if own.wrappings.len() < limit && !own.wrappings.contains(wrapping) {
-                    own.wrappings.push(wrapping.clone());
+                if in_backup.wrappings.len() < limit && !in_backup.wrappings.contains(wrapping) {
+                    in_backup.wrappings.push(wrapping.clone());
                 }
             }
-            if own.wrappings.len() == known {
+            if in_backup.wrappings.len() == count_before {
                 return Ok(());
             }
-            own
+            in_backup
         }
         Some(Err(error @ ManifestError::Unsupported(_))) => return Err(BucketError::refused("get", &name, error)),
         // Missing or damaged.
         _ => object.clone(),
     };
 
-    let is_written = merged.write(backup, present.as_ref().map(|present| &present.version)).await?;
+    let is_written = merged.write(backup, stored.as_ref().map(|stored| &stored.version)).await?;
     if is_written { Ok(()) } else { Err(changed_meanwhile(object.id)) }
 }
 

@@ -15,6 +15,9 @@ use std::io::{self, Read};
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// The largest body that is decompressed, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 30;
+/// The values of a header's `compression`.
+const UNCOMPRESSED: i32 = 1;
+const ZSTD: i32 = 2;
 
 /// A Netsy 1.0 file and its errors, so that `netsy inspect` can print damaged files too.
 #[derive(Clone, Debug)]
@@ -50,13 +53,12 @@ pub fn read_legacy(bytes: &Bytes) -> Result<LegacyFile, FormatError> {
         .map_err(|e| FormatError::invalid(format!("header is no schema 0 header message: {e}")))?;
 
     let mut file = LegacyFile { header, records: Vec::new(), footer: None, faults: Vec::new() };
-    let header = FileHeader { crc: 0, ..file.header.clone() };
-    file.check("the header's checksum", file.header.crc, crc(&header));
+    file.check("the header's checksum", file.header.crc, crc(&FileHeader { crc: 0, ..file.header.clone() }));
 
     let rest = bytes.slice(at..);
     let body = match file.header.compression {
-        1 => rest,
-        2 => match decompress(&rest) {
+        UNCOMPRESSED => rest,
+        ZSTD => match decompress(&rest) {
             Ok(body) => body,
             Err(fault) => {
                 file.faults.push(fault.to_string());
@@ -99,9 +101,9 @@ impl LegacyFile {
                         return;
                     }
                 };
-            let plain = Record { crc: 0, ..record.clone() }.encode_to_vec();
-            digest.update(&plain);
-            self.check(&format!("record {number}'s checksum"), record.crc, xz(&plain));
+            let without_crc = Record { crc: 0, ..record.clone() }.encode_to_vec();
+            digest.update(&without_crc);
+            self.check(&format!("record {number}'s checksum"), record.crc, xz(&without_crc));
             self.records.push(record);
         }
 
@@ -116,11 +118,12 @@ impl LegacyFile {
 
         self.check("the footer's checksum", footer.crc, crc(&FileFooter { crc: 0, ..footer }));
         self.check("the records' checksum", footer.records_crc, digest.finalize());
-        let ends = (self.records.first().map_or(0, |r| r.revision), self.records.last().map_or(0, |r| r.revision));
-        if ends != (footer.first_revision, footer.last_revision) {
+        let first = self.records.first().map_or(0, |record| record.revision);
+        let last = self.records.last().map_or(0, |record| record.revision);
+        if (first, last) != (footer.first_revision, footer.last_revision) {
             self.faults.push(format!(
-                "the footer names revisions {} to {}, the records are {} to {}",
-                footer.first_revision, footer.last_revision, ends.0, ends.1
+                "the footer names revisions {} to {}, the records are {first} to {last}",
+                footer.first_revision, footer.last_revision
             ));
         }
         if at < body.len() {

@@ -200,23 +200,20 @@ fn decode_opened(bytes: &Bytes, mut file: FileReader) -> Result<PartFile, Format
     netsy_api::ids::check_name("cluster id", &header.cluster_id).map_err(FormatError::invalid)?;
 
     let mut rows: Vec<Row> = Vec::with_capacity(file.records_count() as usize);
-    let mut rows_bytes = 0;
     while let Some((number, message)) = file.next_record()? {
         let row = read_row(message, number)?;
         check_row(&row, rows.last().map(|row| (row.position, row.index)))?;
         rows.push(row);
-        rows_bytes = file.body_at() as u64;
     }
+    let rows_bytes = file.body_at() as u64;
     let footer = file.finish()?;
 
-    let fits = |first: &Row, last: &Row| {
-        (first.position.0, first.index.0) == (header.first_position, header.first_index)
-            && (last.position.0, last.index.0) == (header.last_position, header.last_index)
-    };
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else {
         return Err(FormatError::invalid("a snapshot part without rows"));
     };
-    if !fits(first, last) {
+    let matches_header = (first.position.0, first.index.0) == (header.first_position, header.first_index)
+        && (last.position.0, last.index.0) == (header.last_position, header.last_index);
+    if !matches_header {
         return Err(FormatError::invalid("the rows are not those of the header"));
     }
 

@@ -112,24 +112,24 @@ pub fn encode_segment(chunks: &[ChunkFile]) -> Result<EncodedFile, FormatError> 
         return Err(FormatError::invalid("a segment of no chunks"));
     };
 
-    let mut positions = first.meta.first_position;
-    let mut bytes = 64;
+    let mut expected = first.meta.first_position;
+    let mut capacity = 64;
     for chunk in chunks {
-        if chunk.meta.cluster_id != first.meta.cluster_id || chunk.meta.first_position != positions {
+        if chunk.meta.cluster_id != first.meta.cluster_id || chunk.meta.first_position != expected {
             return Err(FormatError::invalid(format!(
-                "chunk {} of cluster {} begins at position {}, position {positions} of cluster {} should follow",
+                "chunk {} of cluster {} begins at position {}, position {expected} of cluster {} should follow",
                 chunk.meta.seq, chunk.meta.cluster_id, chunk.meta.first_position, first.meta.cluster_id
             )));
         }
-        positions = chunk.meta.last_position.next();
-        bytes += 96 + chunk.entries.iter().map(|e| entry_len(e) + 16).sum::<usize>();
+        expected = chunk.meta.last_position.next();
+        capacity += 96 + chunk.entries.iter().map(|e| entry_len(e) + 16).sum::<usize>();
     }
 
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_chunks(&infos)?;
 
     let mut check = EntryCheck::new(first.meta.first_index, first.meta.first_position, last.meta.term);
-    let mut body = BodyWriter::with_capacity(bytes);
+    let mut body = BodyWriter::with_capacity(capacity);
     for entry in chunks.iter().flat_map(|chunk| &chunk.entries) {
         check.entry(entry)?;
         body.entry(entry);
@@ -181,11 +181,11 @@ pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<Segme
     let footer = file.finish()?;
     let chunks = footer.chunks.into_iter().map(ChunkInfo::from_message).collect::<Result<Vec<_>, _>>()?;
     check_chunks(&chunks)?;
-    let fits = |first: &ChunkInfo, last: &ChunkInfo| {
+    let matches_header = chunks.first().zip(chunks.last()).is_some_and(|(first, last)| {
         (first.seq.0, first.term.0, first.first_index) == (header.first_seq, header.first_term, first_index)
             && (last.seq.0, last.term.0, last.last_index) == (header.seq, header.term, last_index)
-    };
-    if !chunks.first().zip(chunks.last()).is_some_and(|(first, last)| fits(first, last)) {
+    });
+    if !matches_header {
         return Err(FormatError::invalid("the chunks listed are not those of the header"));
     }
     check_terms(&chunks, &entries)?;

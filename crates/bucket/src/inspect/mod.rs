@@ -98,11 +98,11 @@ fn inspect_file(bytes: &Bytes, hides: Hides<'_>, lines: &mut Lines<'_>) -> io::R
     let kind = kind_of(&file.header);
     lines.line(header_line(&file.header, kind))?;
 
-    let rows = file.header.kind == Kind::SnapshotPart as i32;
-    let end = loop {
+    let holds_rows = file.header.kind == Kind::SnapshotPart as i32;
+    let footer = loop {
         match file.next_record() {
             Ok(Some((number, message))) => {
-                let value = if rows {
+                let value = if holds_rows {
                     record::read_row(message, number).map(|row| values::row(number, &row, hides))
                 } else {
                     record::read_entry(message, number).map(|entry| values::entry(number, &entry, hides))
@@ -117,7 +117,7 @@ fn inspect_file(bytes: &Bytes, hides: Hides<'_>, lines: &mut Lines<'_>) -> io::R
         }
     };
 
-    match end {
+    match footer {
         Ok(footer) => lines.line(footer_line(&footer, file.checksum))?,
         Err(fault) => faults.push(fault),
     }
@@ -163,7 +163,7 @@ fn header_line(header: &FileHeader, kind: &str) -> Value {
         "last_position": header.last_position,
     });
 
-    let more = match Kind::try_from(header.kind) {
+    let fields_of_kind = match Kind::try_from(header.kind) {
         Ok(Kind::SnapshotPart) => json!({}),
         Ok(Kind::Segment) => json!({
             "first_seq": header.first_seq,
@@ -180,8 +180,8 @@ fn header_line(header: &FileHeader, kind: &str) -> Value {
         }),
     };
 
-    if let (Value::Object(line), Value::Object(more)) = (&mut line, more) {
-        line.extend(more);
+    if let (Value::Object(line), Value::Object(fields_of_kind)) = (&mut line, fields_of_kind) {
+        line.extend(fields_of_kind);
     }
     line
 }

@@ -123,30 +123,30 @@ impl LogListing {
     /// collection left (R4).
     pub fn plan(&self, after: ChunkSeq, without: &HashSet<String>) -> Result<Vec<Source>, ReadError> {
         let end = self.end();
-        let usable = |source: Source| (without.is_empty() || !without.contains(&source.key())).then_some(source);
+        let is_usable = |source: &Source| without.is_empty() || !without.contains(&source.key());
 
         let mut segments = self.segments.iter().peekable();
-        let mut reaching: Option<ListedSegment> = None;
+        let mut furthest: Option<ListedSegment> = None;
         let mut plan = Vec::new();
-        let mut at = after;
-        while at < end {
-            let next = at.next();
+        let mut covered = after;
+        while covered < end {
+            let next = covered.next();
             // Among the segments that start at or before `next`, find the one that reaches furthest.
             while let Some(&segment) = segments.next_if(|segment| segment.first <= next) {
-                if reaching.is_none_or(|best| best.last < segment.last) && usable(Source::Segment(segment)).is_some() {
-                    reaching = Some(segment);
+                if furthest.is_none_or(|best| best.last < segment.last) && is_usable(&Source::Segment(segment)) {
+                    furthest = Some(segment);
                 }
             }
-            if let Some(segment) = reaching.filter(|segment| segment.last >= next) {
-                at = segment.last;
+            if let Some(segment) = furthest.filter(|segment| segment.last >= next) {
+                covered = segment.last;
                 plan.push(Source::Segment(segment));
                 continue;
             }
 
-            let chunk = self.chunks.binary_search_by_key(&next, |chunk| chunk.seq).ok();
-            let chunk = chunk.and_then(|at| self.chunks.get(at)).and_then(|&chunk| usable(Source::Chunk(chunk)));
+            let position = self.chunks.binary_search_by_key(&next, |chunk| chunk.seq).ok();
+            let chunk = position.map(|position| Source::Chunk(self.chunks[position])).filter(is_usable);
             let Some(chunk) = chunk else { return Err(self.gap_at(next, end)) };
-            at = next;
+            covered = next;
             plan.push(chunk);
         }
         Ok(plan)
@@ -275,6 +275,7 @@ impl ObjectLog {
         Ok(encrypted.map_err(|error| BucketError::unavailable("create", &name, error.reason))?)
     }
 
+    /// Creates the chunk with the bytes that it has. On a conflict, the stored chunk decides the outcome (R3).
     async fn create_as_is(&self, chunk: &NewChunk) -> Result<Created, ReadError> {
         let key = layout::chunk(chunk.meta.seq);
         let is_mine = |bytes: &[u8]| bytes == &chunk.file.bytes[..];
@@ -290,22 +291,22 @@ impl ObjectLog {
                 Ok(Created::Landed)
             }
             Resolved::Theirs(theirs) => {
-                let found = match self.decode(&key, chunk.meta.seq, &theirs.object.bytes).await {
-                    Ok(found) => found,
+                let stored = match self.decode(&key, chunk.meta.seq, &theirs.object.bytes).await {
+                    Ok(stored) => stored,
                     // It may have been corrupted in transit.
                     Err(_) => match self.read_chunk(chunk.meta.seq).await? {
-                        Some(found) => found,
+                        Some(stored) => stored,
                         None => return Ok(Created::CleanedUp),
                     },
                 };
 
                 // R3: the same term, session and checksum identify our own write.
                 let ours = &chunk.meta;
-                let theirs = &found.meta;
-                if (ours.term, ours.session, chunk.file.checksum) == (theirs.term, theirs.session, found.checksum) {
+                let theirs = &stored.meta;
+                if (ours.term, ours.session, chunk.file.checksum) == (theirs.term, theirs.session, stored.checksum) {
                     return Ok(Created::Landed);
                 }
-                Ok(Created::Taken(Box::new(found)))
+                Ok(Created::Taken(Box::new(stored)))
             }
         }
     }

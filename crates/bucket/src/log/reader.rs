@@ -10,7 +10,7 @@ use crate::format::{ChunkFile, ChunkInfo, DataKey, FILE_BYTES_MAX, LogPoint, Seg
 use crate::log::{ListedSegment, ObjectLog, Source};
 use crate::read::{ReadError, decode_twice, get};
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::Entry;
 use netsy_objects::layout;
@@ -64,6 +64,19 @@ pub(crate) async fn decode<T: Send + 'static>(
     }
     let decoded = spawn_low_priority(bytes, move |bytes| decoder(bytes)).await;
     decoded.map(|(_, decoded)| decoded)
+}
+
+/// Yields `reads` up to and including the first error.
+pub(crate) fn end_after_error<T: Send + 'static>(
+    reads: impl Stream<Item = Result<T, ReadError>> + Send + 'static,
+) -> BoxStream<'static, Result<T, ReadError>> {
+    let mut failed = false;
+    let until_error = reads.take_while(move |read| {
+        let proceed = !failed;
+        failed = read.is_err();
+        std::future::ready(proceed)
+    });
+    until_error.boxed()
 }
 
 /// A decoded chunk or segment.
@@ -143,7 +156,7 @@ impl ObjectLog {
     /// Like [`Self::read`], with each object as it was stored.
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
         // A limit on the decoded objects also limits the fetched ones, to half as many bytes.
-        let stored = ReadBudget::new(READ_BYTES_MAX.min(self.decoded_bytes_max / 2));
+        let stored_budget = ReadBudget::new(READ_BYTES_MAX.min(self.decoded_bytes_max / 2));
         let decoded_budget = ReadBudget::new(self.decoded_bytes_max);
         let fetcher = self.clone();
         let decoder = self.clone();
@@ -152,9 +165,9 @@ impl ObjectLog {
         #[allow(clippy::async_yields_async)]
         let fetched = stream::iter(sources).then(move |source| {
             let log = fetcher.clone();
-            let stored = stored.clone();
+            let stored_budget = stored_budget.clone();
             async move {
-                let permit = stored.acquire(source.bytes()).await;
+                let permit = stored_budget.acquire(source.bytes()).await;
                 async move { log.fetch(&source).await.map(|bytes| (source, bytes, permit)) }
             }
         });
@@ -169,23 +182,14 @@ impl ObjectLog {
                 let decoded_bytes = fetched.as_ref().map_or(0, |(_, bytes, _)| decoded_size(bytes).unwrap_or(0));
                 let permit = budget.acquire(decoded_bytes).await;
                 async move {
-                    let (source, bytes, _stored) = fetched?;
+                    let (source, bytes, _stored_permit) = fetched?;
                     let (file, data_key) = log.decode_fetched(&source, bytes).await?;
-                    Ok(ReadObject { key: source.key(), file, data_key, decoded_bytes, permit })
+                    Ok::<_, ReadError>(ReadObject { key: source.key(), file, data_key, decoded_bytes, permit })
                 }
             }
         });
 
-        // Yields the first error, and then ends.
-        let mut failed = false;
-        decoded
-            .buffered(READ_PARALLEL)
-            .take_while(move |read| {
-                let proceed = !failed;
-                failed = read.is_err();
-                std::future::ready(proceed)
-            })
-            .boxed()
+        end_after_error(decoded.buffered(READ_PARALLEL))
     }
 
     async fn fetch(&self, source: &Source) -> Result<Bytes, ReadError> {
@@ -253,8 +257,8 @@ impl LogPoint {
             return Err(bad(format!("chunks {} to {} do not follow chunk {}", first.seq, last.seq, self.seq)));
         }
 
-        let before = piece.chunks.iter().take_while(|chunk| chunk.seq <= self.seq).last();
-        let (skip, position) = match before {
+        let overlap_end = piece.chunks.iter().take_while(|chunk| chunk.seq <= self.seq).last();
+        let skip = match overlap_end {
             Some(chunk) => {
                 if (chunk.seq, chunk.term, chunk.last_index) != (self.seq, self.term, self.last_index) {
                     return Err(bad(format!(
@@ -262,9 +266,7 @@ impl LogPoint {
                         chunk.seq, chunk.term, chunk.last_index, self.term, self.last_index
                     )));
                 }
-                let skip = piece.entries.partition_point(|entry| entry.index <= self.last_index);
-                let mutations: usize = piece.entries[..skip].iter().map(|entry| entry.mutations.len()).sum();
-                (skip, Position(piece.first_position.0.saturating_add(mutations as u64)))
+                piece.entries.partition_point(|entry| entry.index <= self.last_index)
             }
             None => {
                 if first.term < self.term || first.first_index != self.last_index.next() {
@@ -273,17 +275,21 @@ impl LogPoint {
                         first.first_index, first.term, self.seq, self.last_index, self.term
                     )));
                 }
-                (0, piece.first_position)
+                0
             }
         };
+
+        let skipped_mutations: usize = piece.entries[..skip].iter().map(|entry| entry.mutations.len()).sum();
+        let position = Position(piece.first_position.0.saturating_add(skipped_mutations as u64));
         if position != self.next_position {
             return Err(bad(format!("it continues at position {position}, expected position {}", self.next_position)));
         }
 
         if let Some(entry) = piece.entries.get(skip) {
             // The log's first entry may have any revision: see `bootstrap`.
-            let begins = self.last_index == LogIndex(0) && entry.revision >= self.revision;
-            if entry.term < self.last_term || !(begins || entry.follows_revision(self.revision)) {
+            let begins_log = self.last_index == LogIndex(0) && entry.revision >= self.revision;
+            let revision_follows = begins_log || entry.follows_revision(self.revision);
+            if entry.term < self.last_term || !revision_follows {
                 return Err(bad(format!(
                     "entry {} (term {}, revision {}) cannot follow entry {} (term {}, revision {})",
                     entry.index, entry.term, entry.revision, self.last_index, self.last_term, self.revision

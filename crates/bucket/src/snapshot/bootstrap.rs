@@ -76,16 +76,16 @@ fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatErr
 /// without its intended initial data.
 pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
     let bucket = &**log.bucket();
-    let before = existing_log(log).await?;
-    if before == ExistingLog::Log {
+    let existing = existing_log(log).await?;
+    if existing == ExistingLog::Log {
         // `cluster.json` was lost. The file is irrelevant, and may be large or damaged by now, so do not read it.
-        let there = retried(bucket, || bucket.get_range(layout::BOOTSTRAP, 0..1)).await?.is_some();
-        return Ok(LogStart::Log { file: there });
+        let has_file = retried(bucket, || bucket.get_range(layout::BOOTSTRAP, 0..1)).await?.is_some();
+        return Ok(LogStart::Log { file: has_file });
     }
 
     let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(with_remedy)? {
         Some(read) => read,
-        None if before == ExistingLog::Nothing => return Ok(LogStart::Nothing),
+        None if existing == ExistingLog::Nothing => return Ok(LogStart::Nothing),
         // The file has been removed, but what is in the log stays committed (R3).
         None => {
             return Ok(match log.read_chunk(ChunkSeq(1)).await? {
@@ -95,10 +95,10 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
         }
     };
 
-    let begun = InitialData::with(&entries);
-    let name = log.cluster_id().to_string();
+    let initial_data = InitialData::with(&entries);
+    let cluster_id = log.cluster_id().to_string();
     let content = entries.clone();
-    let encode = move || meta(&name, created_at).and_then(|meta| NewChunk::encode(meta, &content));
+    let encode = move || meta(&cluster_id, created_at).and_then(|meta| NewChunk::encode(meta, &content));
     let chunk = blocking(encode).await?.map_err(|e| ReadError::format(layout::BOOTSTRAP, &e))?;
 
     // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a
@@ -109,12 +109,12 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
 
     match log.create(&chunk).await? {
         // Also the result if another node, or an earlier start, wrote the identical chunk.
-        Created::Landed => Ok(LogStart::Keys(begun)),
+        Created::Landed => Ok(LogStart::Keys(initial_data)),
         // Another zstd release may compress the same content to different bytes.
-        Created::Taken(found) if is_bootstrap_chunk(&found.meta) && found.entries == entries => {
-            Ok(LogStart::Keys(begun))
+        Created::Taken(stored) if is_bootstrap_chunk(&stored.meta) && stored.entries == entries => {
+            Ok(LogStart::Keys(initial_data))
         }
-        Created::Taken(found) if is_bootstrap_chunk(&found.meta) => Err(ReadError::bad(
+        Created::Taken(stored) if is_bootstrap_chunk(&stored.meta) => Err(ReadError::bad(
             layout::BOOTSTRAP,
             format!(
                 "it was replaced after an interrupted start had begun the cluster's log with the previous file: to \
@@ -173,10 +173,10 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
         return Ok(None);
     };
     let damaged = |e: FormatError| ReadError::format(layout::BOOTSTRAP, &e);
-    let found = read_chunk_meta(&head).map_err(damaged)?;
-    if found.cluster_id != PLACEHOLDER_ID || found.seq != ChunkSeq(1) || found.term != TERM || found.is_seal() {
-        let what = format!("it is chunk {} of cluster {}, not a bootstrap file", found.seq, found.cluster_id);
-        return Err(ReadError::bad(layout::BOOTSTRAP, what));
+    let header = read_chunk_meta(&head).map_err(damaged)?;
+    if header.cluster_id != PLACEHOLDER_ID || header.seq != ChunkSeq(1) || header.term != TERM || header.is_seal() {
+        let reason = format!("it is chunk {} of cluster {}, not a bootstrap file", header.seq, header.cluster_id);
+        return Err(ReadError::bad(layout::BOOTSTRAP, reason));
     }
 
     let decoded_bytes = decoded_size(&head).map_err(damaged)?;

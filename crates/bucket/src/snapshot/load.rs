@@ -151,31 +151,30 @@ pub(crate) fn read_parts(
 ) -> BoxStream<'static, Result<PartFile, ReadError>> {
     let budget = ReadBudget::new(bytes_max);
     let pool = Arc::new(BufferPool::default());
-    let read = PartReader { bucket, manifest, check, pool };
-    let fetcher = read.clone();
+    let part_reader = PartReader { bucket, manifest, check, pool };
+    let fetcher = part_reader.clone();
 
     // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
     #[allow(clippy::async_yields_async)]
     let fetches = stream::iter(numbers).then(move |number| {
-        let read = fetcher.clone();
+        let part_reader = fetcher.clone();
         let budget = budget.clone();
         async move {
-            let permit = match read.manifest.parts.get(number) {
+            let permit = match part_reader.manifest.parts.get(number) {
                 Some(part) => budget.acquire(part.bytes.saturating_add(part.rows_bytes)).await,
                 None => None,
             };
-            async move { (number, read.fetch(number).await, permit) }
+            async move { (number, part_reader.fetch(number).await, permit) }
         }
     });
 
-    let mut failed = false;
-    fetches
+    let parts = fetches
         .buffered(PARTS_PARALLEL)
         .map(move |(number, fetched, permit)| {
-            let read = read.clone();
+            let part_reader = part_reader.clone();
             // Spawned, because the stream is not polled while the consumer processes a part.
             let decoded = netsy_runtime::spawn(async move {
-                let part = read.decode_fetched(number, fetched?).await;
+                let part = part_reader.decode_fetched(number, fetched?).await;
                 part.map(|part| (part, permit))
             });
             async move {
@@ -186,13 +185,8 @@ pub(crate) fn read_parts(
         })
         .buffered(DECODED_AHEAD)
         // The permit is released on delivery, so memory that the consumer holds is not bounded here.
-        .map(|part| part.map(|(part, _permit)| part))
-        .take_while(move |part| {
-            let proceed = !failed;
-            failed = part.is_err();
-            std::future::ready(proceed)
-        })
-        .boxed()
+        .map(|part| part.map(|(part, _permit)| part));
+    reader::end_after_error(parts)
 }
 
 /// State shared by the reads of one snapshot's parts.
@@ -250,30 +244,30 @@ impl PartReader {
 /// Checks that an intact part is the one that the manifest references, and that its rows match the snapshot's log.
 fn check_part(
     manifest: &SnapshotManifest,
-    manifest_entry: &SnapshotPart,
+    expected: &SnapshotPart,
     part: &PartFile,
     sha256: Option<String>,
 ) -> Result<(), ReadError> {
-    let bad = |reason: String| Err(ReadError::bad(&manifest_entry.key, reason));
+    let bad = |reason: String| Err(ReadError::bad(&expected.key, reason));
     if part.cluster_id != manifest.cluster_id {
         return bad(format!("it belongs to cluster {}", part.cluster_id));
     }
 
-    let found = &part.summary;
-    let same = sha256.is_none_or(|sha256| sha256 == manifest_entry.sha256)
-        && part.bytes == manifest_entry.bytes
-        && (found.first_position, found.last_position) == (manifest_entry.first_position, manifest_entry.last_position)
-        && (found.rows, found.rows_crc, found.rows_bytes)
-            == (manifest_entry.rows, manifest_entry.rows_crc, manifest_entry.rows_bytes);
-    if !same {
+    let summary = &part.summary;
+    let matches_manifest = sha256.is_none_or(|sha256| sha256 == expected.sha256)
+        && part.bytes == expected.bytes
+        && (summary.first_position, summary.last_position) == (expected.first_position, expected.last_position)
+        && (summary.rows, summary.rows_crc, summary.rows_bytes)
+            == (expected.rows, expected.rows_crc, expected.rows_bytes);
+    if !matches_manifest {
         return bad(format!("it is intact, but not the part that snapshot {} names", manifest.last_index));
     }
 
     let mut runs = manifest.runs.iter().peekable();
     for row in &part.rows {
         while runs.next_if(|run| run.last_index < row.index).is_some() {}
-        let fits = runs.peek().is_some_and(|run| run.term == row.term);
-        if !fits || row.revision > manifest.revision {
+        let has_term_of_run = runs.peek().is_some_and(|run| run.term == row.term);
+        if !has_term_of_run || row.revision > manifest.revision {
             return bad(format!(
                 "the row at position {} (entry {}, term {}, revision {}) does not fit the snapshot's log",
                 row.position, row.index, row.term, row.revision

@@ -255,7 +255,7 @@ struct PartsWriter<'a> {
     key: Option<Arc<DataKey>>,
     parallel: usize,
     /// `None` while it is lent to a blocking thread.
-    filler: Option<PartSplitter>,
+    splitter: Option<PartSplitter>,
     uploads: FuturesUnordered<tokio::task::JoinHandle<Result<(usize, SnapshotPart), WriteError>>>,
     parts: Vec<Option<SnapshotPart>>,
 }
@@ -270,7 +270,7 @@ impl<'a> PartsWriter<'a> {
     ) -> Self {
         let base =
             base.into_iter().flat_map(|base| &base.parts).map(|part| (part.sha256.clone(), part.clone())).collect();
-        let filler = PartSplitter {
+        let splitter = PartSplitter {
             cluster_id: spec.cluster_id.clone(),
             covers: spec.covers,
             cutter: Cutter::new(options.part_bytes_target),
@@ -282,7 +282,7 @@ impl<'a> PartsWriter<'a> {
             base: Arc::new(base),
             key,
             parallel: options.parallel.max(1),
-            filler: Some(filler),
+            splitter: Some(splitter),
             uploads: FuturesUnordered::new(),
             parts: Vec::new(),
         }
@@ -292,16 +292,17 @@ impl<'a> PartsWriter<'a> {
     /// encoding megabytes would stall other tasks.
     async fn push(&mut self, rows: Vec<Row>) -> Result<(), WriteError> {
         let index = self.index;
-        let Some(mut filler) = self.filler.take() else { return Ok(()) };
+        let Some(mut splitter) = self.splitter.take() else { return Ok(()) };
         let finished = if rows.len() <= FILL_INLINE_ROWS {
-            filler.fill(&rows)
+            splitter.fill(&rows)
         } else {
-            let (filled, finished) =
-                spawn_throttled(filler, move |filler| filler.fill(&rows)).await.map_err(|e| aborted(index, &e))?;
-            filler = filled;
+            let (filled, finished) = spawn_throttled(splitter, move |splitter| splitter.fill(&rows))
+                .await
+                .map_err(|e| aborted(index, &e))?;
+            splitter = filled;
             finished
         };
-        self.filler = Some(filler);
+        self.splitter = Some(splitter);
         for part in finished.map_err(|error| WriteError::Format { index, error })? {
             self.reuse_or_upload(part).await?;
         }
@@ -341,7 +342,7 @@ impl<'a> PartsWriter<'a> {
     }
 
     async fn finish(mut self) -> Result<Vec<SnapshotPart>, WriteError> {
-        if let Some(last) = self.filler.take().and_then(|filler| filler.part) {
+        if let Some(last) = self.splitter.take().and_then(|splitter| splitter.part) {
             self.reuse_or_upload(last).await?;
         }
         while !self.uploads.is_empty() {
@@ -376,14 +377,14 @@ async fn upload(
 
     let key = layout::snapshot_part(index, rows.first_position, &name);
     let mut bytes = file.len() as u64;
-    match create_resolved(&**bucket, &key, file.clone(), &|found| found == file).await? {
+    match create_resolved(&**bucket, &key, file.clone(), &|stored| stored == file).await? {
         Resolved::Mine(_) => {}
         // From another attempt at this snapshot, which may have compressed or encrypted it differently.
         Resolved::Theirs(theirs) => {
             let their_key = key_to_read(bucket, &key, &theirs.object.bytes).await?;
-            let found = decode_part_with(&theirs.object.bytes, their_key.as_deref());
-            let found = found.map_err(|e| ReadError::format(&key, &e))?;
-            if DataKey::part_name(their_key.as_deref(), &found.sha256()) != name || found.summary != rows {
+            let decoded = decode_part_with(&theirs.object.bytes, their_key.as_deref());
+            let their_part = decoded.map_err(|e| ReadError::format(&key, &e))?;
+            if DataKey::part_name(their_key.as_deref(), &their_part.sha256()) != name || their_part.summary != rows {
                 return Err(ReadError::bad(key, "another part has its name").into());
             }
             bytes = theirs.object.bytes.len() as u64;

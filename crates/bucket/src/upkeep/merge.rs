@@ -86,38 +86,36 @@ impl CheckedSegment {
 pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) -> Vec<MergeRun> {
     let newest = listing.chunks.last().map(|chunk| chunk.seq);
     let mut runs: Vec<MergeRun> = Vec::new();
-    let mut open: Option<MergeRun> = None;
+    let mut open_run: Option<MergeRun> = None;
     let mut segments = listing.segments.iter().peekable();
-    let mut covered = ChunkSeq(0);
+    let mut merged_until = ChunkSeq(0);
     for chunk in &listing.chunks {
         while let Some(segment) = segments.next_if(|segment| segment.first <= chunk.seq) {
-            covered = covered.max(segment.last);
+            merged_until = merged_until.max(segment.last);
         }
         let is_eligible = chunk.seq > above
-            && chunk.seq > covered
+            && chunk.seq > merged_until
             && Some(chunk.seq) != newest
             && chunk.bytes <= policy.chunk_bytes_max;
         if !is_eligible {
-            runs.extend(open.take());
+            runs.extend(open_run.take());
             continue;
         }
 
-        open = match open {
-            Some(run)
-                if run.last.next() == chunk.seq
-                    && run.chunks() < policy.run_chunks_max
-                    && run.bytes + chunk.bytes <= policy.run_bytes_max =>
-            {
-                Some(MergeRun { last: chunk.seq, bytes: run.bytes + chunk.bytes, ..run })
-            }
-            done => {
-                runs.extend(done);
-                Some(MergeRun { first: chunk.seq, last: chunk.seq, bytes: chunk.bytes })
-            }
-        };
+        if let Some(run) = &mut open_run
+            && run.last.next() == chunk.seq
+            && run.chunks() < policy.run_chunks_max
+            && run.bytes + chunk.bytes <= policy.run_bytes_max
+        {
+            run.last = chunk.seq;
+            run.bytes += chunk.bytes;
+        } else {
+            runs.extend(open_run);
+            open_run = Some(MergeRun { first: chunk.seq, last: chunk.seq, bytes: chunk.bytes });
+        }
     }
 
-    runs.extend(open);
+    runs.extend(open_run);
     runs.retain(|run| run.chunks() >= policy.run_chunks_min.max(2));
     runs
 }

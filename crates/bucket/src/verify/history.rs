@@ -28,8 +28,9 @@ pub struct HistoryStart {
 /// Tracks the start of the history from one check to the next.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// With the index of its snapshot, if it has one.
-    start: Option<(HistoryStart, Option<LogIndex>)>,
+    start: Option<HistoryStart>,
+    /// The index of the snapshot at `start`, if it has one.
+    start_snapshot: Option<LogIndex>,
     /// Manifests never change.
     manifests: BTreeMap<LogIndex, Arc<SnapshotManifest>>,
     /// One for each full page of the last complete listing, so that a long log costs about one more request per check.
@@ -38,12 +39,13 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn start(&self) -> Option<HistoryStart> {
-        self.start.map(|(start, _)| start)
+        self.start
     }
 
     /// Discards the result, so that the next check lists the whole log.
     pub(super) fn invalidate(&mut self) {
         self.start = None;
+        self.start_snapshot = None;
         self.checks_to_skip = 0;
     }
 
@@ -51,7 +53,7 @@ impl History {
     /// snapshot object.
     pub(super) fn is_due(&mut self, snapshots: &HashMap<&str, u64>) -> bool {
         let is_deleted = |index| !snapshots.contains_key(layout::snapshot_manifest(index).as_str());
-        if self.start.and_then(|(_, index)| index).is_some_and(is_deleted) {
+        if self.start_snapshot.is_some_and(is_deleted) {
             self.invalidate();
         }
         let due = self.checks_to_skip == 0;
@@ -72,15 +74,16 @@ impl History {
         self.manifests.retain(|index, _| indexes.contains(index));
 
         let is_complete_after = |seq| listing.plan(seq, &HashSet::new()).is_ok();
-        let mut start = is_complete_after(ChunkSeq(0))
-            .then_some((HistoryStart { revision: LogPoint::START.revision, time: None }, None));
+        let log_start = HistoryStart { revision: LogPoint::START.revision, time: None };
+        let mut start = is_complete_after(ChunkSeq(0)).then_some(log_start);
+        let mut start_snapshot = None;
         for index in indexes {
             if start.is_some() {
                 break;
             }
 
-            let known = newest.filter(|newest| newest.last_index == index).or(self.manifests.get(&index));
-            let manifest = match known {
+            let cached = newest.filter(|newest| newest.last_index == index).or(self.manifests.get(&index));
+            let manifest = match cached {
                 Some(manifest) => manifest.clone(),
                 None => match read_snapshot_manifest(log.bucket(), log.cluster_id(), index).await {
                     Ok(manifest) => Arc::new(manifest),
@@ -91,13 +94,14 @@ impl History {
             };
 
             if is_complete_after(manifest.seq) && check_part_sizes(&manifest, snapshots).is_ok() {
-                start =
-                    Some((HistoryStart { revision: manifest.revision, time: Some(manifest.created_at) }, Some(index)));
+                start = Some(HistoryStart { revision: manifest.revision, time: Some(manifest.created_at) });
+                start_snapshot = Some(index);
             }
             self.manifests.insert(index, manifest);
         }
 
         self.start = start;
+        self.start_snapshot = start_snapshot;
         self.checks_to_skip = (listing.chunks.len() / LIST_PAGE_KEYS).min(SKIPPED_CHECKS_MAX - 1);
     }
 }

@@ -39,48 +39,50 @@ pub fn verify<'a>(
         let reach = recorded_reach(&**bucket, cluster.as_ref()).await?;
         let snapshots = list_all(&**bucket, layout::SNAPSHOTS, None).await?;
         let mut listing = ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), "").list(ChunkSeq(0)).await?;
+
         // An unfinished run may have added more to a backup.
-        listing.chunks.retain(|chunk| backup_end.is_none_or(|end| chunk.seq <= end));
-        listing.segments.retain(|segment| backup_end.is_none_or(|end| segment.first <= end));
+        let is_in_scope = move |seq: ChunkSeq| backup_end.is_none_or(|end| seq <= end);
+        listing.chunks.retain(|chunk| is_in_scope(chunk.seq));
+        listing.segments.retain(|segment| is_in_scope(segment.first));
         let chunks = listing.chunks.iter().map(|chunk| layout::chunk(chunk.seq));
         let segments = listing.segments.iter().map(|segment| layout::segment(segment.first, segment.last));
         let in_snapshots =
             snapshots.iter().map(|object| object.key.clone()).filter(|key| layout::parse_snapshot(key).is_some());
         let names: Vec<String> = chunks.chain(segments).chain(in_snapshots).collect();
 
-        let needed = Mutex::new(BTreeSet::new());
+        let data_keys = Mutex::new(BTreeSet::new());
         let observe = &|bytes: &Bytes| {
             progress(bytes.len());
-            needed.lock().extend(key_id_of(bytes));
+            data_keys.lock().extend(key_id_of(bytes));
         };
         let read = |key: String| async move { (twice(|| read_object(&**bucket, &key, observe)).await, key) };
         let mut objects = stream::iter(names).map(read).buffered(objects_parallel());
         let mut damage = vec![];
         let mut headers = HashMap::new();
-        let mut newest = None;
+        let mut newest_snapshot = None;
         while let Some((object, key)) = objects.next().await {
             match object {
                 Ok(Object::File(header)) => drop(headers.insert(key, header)),
-                Ok(Object::Manifest(manifest)) if backup_end.is_none_or(|end| manifest.seq <= end) => {
-                    newest = Some(manifest)
-                }
+                Ok(Object::Manifest(manifest)) if is_in_scope(manifest.seq) => newest_snapshot = Some(manifest),
                 // Garbage-collected since the listing.
                 Ok(Object::Manifest(_)) | Err(ReadError::Missing { .. }) => {}
                 Err(error @ ReadError::Bad { .. }) => damage.push(error),
                 Err(error) => return Err(error),
             }
         }
-        let needed = std::mem::take(&mut *needed.lock());
-        for id in needed {
+
+        let data_keys = std::mem::take(&mut *data_keys.lock());
+        for id in data_keys {
             match KeyObject::read(&**bucket, id).await {
                 Ok(_) => {}
                 Err(error) if error.is_retryable() => return Err(error.into()),
                 Err(error) => damage.push(ReadError::bad(error.key, error.reason)),
             }
         }
+
         let sizes = snapshots.iter().map(|object| (object.key.as_str(), object.size)).collect();
-        damage.extend(newest.as_ref().and_then(|manifest| check_part_sizes(manifest, &sizes).err()));
-        let start = newest.map_or(LogPoint::START, |manifest| manifest.covers());
+        damage.extend(newest_snapshot.as_ref().and_then(|manifest| check_part_sizes(manifest, &sizes).err()));
+        let start = newest_snapshot.map_or(LogPoint::START, |manifest| manifest.covers());
         damage.extend(check_continuity(&listing, &headers, start, backup_end, reach).err());
         Ok(damage)
     })
@@ -141,9 +143,10 @@ fn check_continuity(
     listing: &LogListing,
     headers: &HashMap<String, FileHeader>,
     start: LogPoint,
-    end: Option<ChunkSeq>,
-    reach: Option<LogReach>,
+    backup_end: Option<ChunkSeq>,
+    recorded: Option<LogReach>,
 ) -> Result<(), ReadError> {
+    // `None` after an object that could not be read, so that the next one is not compared with it.
     let mut reached = Some(start.last_index.0);
     for key in listing.plan(start.seq, &HashSet::new())?.iter().map(|source| source.key()) {
         let header = headers.get(&key);
@@ -155,8 +158,9 @@ fn check_continuity(
         reached = header.map(|header| header.last_index);
     }
 
-    if let Some((reached, reach)) = reached.zip(reach).filter(|(reached, reach)| *reached < reach.last_index.0) {
-        let LogReach { last_index, revision } = reach;
+    if let Some((reached, LogReach { last_index, revision })) = reached.zip(recorded)
+        && reached < last_index.0
+    {
         let reason = format!(
             "it ends at entry {reached}, but is known to have reached entry {last_index} (revision {revision})"
         );
@@ -164,5 +168,5 @@ fn check_continuity(
     }
 
     let last = listing.end().max(start.seq);
-    end.filter(|end| last < *end).map_or(Ok(()), |end| Err(ReadError::Gap { first: last.next(), last: end }))
+    backup_end.filter(|end| last < *end).map_or(Ok(()), |end| Err(ReadError::Gap { first: last.next(), last: end }))
 }

@@ -60,21 +60,13 @@ impl UnwrapCheck {
                     keyring.refresh(object);
                 }
 
-                let mut is_unwrapped = false;
-                // A stop has little time, and repeats the whole check.
-                let mut retries = if tried == Tried::Each { RETRY_PAUSES.len() } else { 1 };
-                if tried == Tried::Each && object.id == current {
-                    for (key, alone) in settings.wrapping_keys.iter().zip(settings.each()) {
-                        match try_unwrap(&alone, object, retries).await {
-                            Ok(()) => is_unwrapped = true,
-                            Err(error) => {
-                                faults.failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason));
-                            }
-                        }
-                    }
-                    retries = 0;
-                }
-                if !is_unwrapped && let Err(error) = try_unwrap(settings, object, retries).await {
+                let unwrapped = match tried {
+                    Tried::Each if object.id == current => try_each_key(settings, object, &mut faults.failing).await,
+                    Tried::Each => try_unwrap(settings, object, RETRY_PAUSES.len()).await,
+                    // A stop has little time, and repeats the whole check.
+                    Tried::Any => try_unwrap(settings, object, 1).await,
+                };
+                if let Err(error) = unwrapped {
                     faults.unusable = Some(error);
                     break;
                 }
@@ -90,19 +82,19 @@ impl UnwrapCheck {
             return Ok(needed);
         }
 
-        let base = newest_snapshot_key(bucket).await?;
-        if base != Some(current) {
+        let snapshot_key = newest_snapshot_key(bucket).await?;
+        if snapshot_key != Some(current) {
             // A rotation that the nodes refused leaves a later key, which nothing uses.
             let mut since = None;
             let until = needed[0].created_at;
-            if let Some(base) = base {
-                let (object, _) = KeyObject::read(bucket, base).await?;
+            if let Some(snapshot_key) = snapshot_key {
+                let (object, _) = KeyObject::read(bucket, snapshot_key).await?;
                 since = Some(object.created_at);
                 needed.push(object);
             }
 
             for id in KeyObject::list(bucket).await? {
-                if id != current && Some(id) != base {
+                if id != current && Some(id) != snapshot_key {
                     let (object, _) = KeyObject::read(bucket, id).await?;
                     if Some(object.created_at) >= since && object.created_at <= until {
                         needed.push(object);
@@ -114,6 +106,19 @@ impl UnwrapCheck {
         self.sole_key = (needed.len() == 1).then_some(current);
         Ok(needed)
     }
+}
+
+/// Tries each wrapping key alone, and adds a sentence to `failing` for each that fails. If all do, one more attempt with all
+/// of them gives the result.
+async fn try_each_key(settings: &KeySettings, object: &KeyObject, failing: &mut Vec<String>) -> Result<()> {
+    let mut is_unwrapped = false;
+    for (key, alone) in settings.wrapping_keys.iter().zip(settings.each()) {
+        match try_unwrap(&alone, object, RETRY_PAUSES.len()).await {
+            Ok(()) => is_unwrapped = true,
+            Err(error) => failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason)),
+        }
+    }
+    if is_unwrapped { Ok(()) } else { try_unwrap(settings, object, 0).await }
 }
 
 async fn try_unwrap(settings: &KeySettings, object: &KeyObject, retries: usize) -> Result<()> {

@@ -38,11 +38,11 @@ pub fn by_key<'a>(
         }
 
         let read =
-            |object: Listed| async move { protection(bucket, &object.key).await.map(|found| (found, object.size)) };
-        let mut found = stream::iter(objects).map(read).buffer_unordered(READS_PARALLEL);
+            |object: Listed| async move { protection(bucket, &object.key).await.map(|kind| (kind, object.size)) };
+        let mut protections = stream::iter(objects).map(read).buffer_unordered(READS_PARALLEL);
 
         let mut usage = BTreeMap::<_, Usage>::new();
-        while let Some((protection, bytes)) = found.try_next().await? {
+        while let Some((protection, bytes)) = protections.try_next().await? {
             progress(bytes as usize);
             if protection != Protection::Empty {
                 let usage = usage.entry(protection.key_id()).or_default();

@@ -53,10 +53,10 @@ impl AwsKms {
         let url = self.endpoint(default, &credentials::env)? + "/";
         let wire = service::client(&["AWS_CA_BUNDLE"])?;
 
-        let build = async {
+        let default_chain = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
-            let found = credentials::aws::provider(
+            let chain = credentials::aws::provider(
                 Variables::Standard,
                 &builder,
                 &wire,
@@ -64,12 +64,12 @@ impl AwsKms {
                 Default::default(),
             )
             .await?;
-            Ok::<_, Failure>(found.provider)
+            Ok::<_, Failure>(chain.provider)
         };
-        let own = own_credential(&credentials::env)?;
-        let credential = match own {
-            Some(own) => Arc::new(own),
-            None => self.identity.get(Box::pin(build)).await?,
+        let kms_only = kms_only_credential(&credentials::env)?;
+        let credential = match kms_only {
+            Some(credential) => Arc::new(credential),
+            None => self.identity.get(Box::pin(default_chain)).await?,
         };
 
         let body = json!({ "KeyId": self.arn, field: value, "EncryptionContext": { "netsy-data-key": id } });
@@ -85,7 +85,7 @@ impl AwsKms {
 }
 
 /// Credentials for KMS alone, for a bucket that another vendor hosts.
-fn own_credential(lookup: &dyn Fn(&str) -> Option<String>) -> Result<Option<AwsCredential>, Failure> {
+fn kms_only_credential(lookup: &dyn Fn(&str) -> Option<String>) -> Result<Option<AwsCredential>, Failure> {
     match (lookup("AWS_ACCESS_KEY_ID_KMS"), lookup("AWS_SECRET_ACCESS_KEY_KMS"), lookup("AWS_SESSION_TOKEN_KMS")) {
         (Some(key_id), Some(secret_key), token) => Ok(Some(AwsCredential { key_id, secret_key, token })),
         (None, None, None) => Ok(None),
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn credentials_for_kms_alone_must_be_complete() {
-        let with = |set: &[&str]| own_credential(&|name| set.contains(&name).then(|| name.to_lowercase()));
+        let with = |set: &[&str]| kms_only_credential(&|name| set.contains(&name).then(|| name.to_lowercase()));
         let both = with(&["AWS_ACCESS_KEY_ID_KMS", "AWS_SECRET_ACCESS_KEY_KMS"]).expect("complete").expect("set");
         assert_eq!((both.key_id.as_str(), both.token.as_deref()), ("aws_access_key_id_kms", None));
         assert!(with(&["AWS_ACCESS_KEY_ID"]).expect("those of the bucket").is_none());

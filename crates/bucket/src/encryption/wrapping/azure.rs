@@ -75,7 +75,7 @@ impl KeyVault {
             assertion = Some(service::read_token(&path).await.map_err(unreadable)?);
         }
         let secret = env("AZURE_CLIENT_SECRET");
-        let proof = match (&assertion, &secret) {
+        let credential = match (&assertion, &secret) {
             (Some(assertion), _) => vec![
                 ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
                 ("client_assertion", assertion.trim()),
@@ -107,7 +107,7 @@ impl KeyVault {
 
         let scope = format!("{}/.default", self.resource);
         let fields = [("grant_type", "client_credentials"), ("client_id", &client), ("scope", &scope)];
-        let form = with_query(&url, fields.into_iter().chain(proof))?.query().unwrap_or_default().to_owned();
+        let form = with_query(&url, fields.into_iter().chain(credential))?.query().unwrap_or_default().to_owned();
         let headers = [("content-type", "application/x-www-form-urlencoded")];
         service::send(wire, service::request(Method::POST, &url, &headers, form)?, &[]).await
     }

@@ -40,8 +40,8 @@ impl Transit {
     }
 
     async fn call(&self, operation: &str, id: KeyId, field: &str, value: &str) -> Result<Value, Failure> {
-        let own_ca = ["VAULT", "BAO"].map(|prefix| format!("{prefix}_CACERT{}", self.suffix));
-        let wire = service::client(&[own_ca[0].as_str(), own_ca[1].as_str(), "VAULT_CACERT", "BAO_CACERT"])?;
+        let [vault_ca, bao_ca] = ["VAULT", "BAO"].map(|prefix| format!("{prefix}_CACERT{}", self.suffix));
+        let wire = service::client(&[vault_ca.as_str(), bao_ca.as_str(), "VAULT_CACERT", "BAO_CACERT"])?;
         let login = Login::of(&self.suffix, &env);
         let token = login.token().await?;
 

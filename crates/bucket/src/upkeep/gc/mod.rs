@@ -34,6 +34,8 @@ const STRETCH_ENTRIES_MIN: u64 = 20_000;
 const HEADERS_PARALLEL: usize = 16;
 /// Chunks examined before each batch of deletes, so that a run that times out still makes progress.
 const COVERED_PER_STEP: usize = 1000;
+/// Stands for the date of a snapshot whose manifest is unreadable. Such a snapshot always expires.
+const UNREADABLE: UnixMillis = UnixMillis(i64::MIN);
 
 /// How much history to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,15 +189,15 @@ impl GarbageCollector {
         let mut dated = Vec::new();
         for index in listing.indexes.into_iter().filter(|&index| index < newest.index()) {
             match self.snapshot_info(index).await {
-                Ok(kept) => {
-                    older.push((index, kept.created_at));
-                    dated.push(DatedSnapshot { index, created_at: kept.created_at });
+                Ok(snapshot) => {
+                    older.push((index, snapshot.created_at));
+                    dated.push(DatedSnapshot { index, created_at: snapshot.created_at });
                 }
                 Err(ReadError::Store(error)) => return Err(error),
                 // No loader can use it, so it expires, along with the parts that only it references.
                 Err(error @ ReadError::Bad { .. }) => {
                     report.bad.push(error);
-                    older.push((index, UnixMillis(i64::MIN)));
+                    older.push((index, UNREADABLE));
                 }
                 // Written by a newer netsy, or just deleted by another node.
                 Err(_) => {}
@@ -208,31 +210,29 @@ impl GarbageCollector {
         let witnesses = Witnesses { now: policy.now, store: &listing.ages, measured: &self.ages };
         let anchor = history_start(&dated, retention_ms, witnesses);
 
-        let by_age = expired(&older, anchor, retention_ms);
-        let mut expired = sparing_recent(&older, &by_age);
-        let mut is_limited = false;
+        let expired_by_age = expired(&older, anchor, retention_ms);
+        let mut expired = sparing_recent(&older, &expired_by_age);
+        let mut start = anchor.map_or(Start::Unchanged, Start::ByAge);
         if let Some(limit) = self.history_bytes_max {
             let log = self.log.list(ChunkSeq(0)).await?;
             let readable: Vec<_> =
                 older.iter().filter_map(|(index, _)| Some((*index, self.manifests.get(index)?))).collect();
             let newest = SnapshotInfo::of(newest.manifest());
-            let apply_limit = |expired: &mut Vec<LogIndex>| {
-                size_limit::apply(limit, &log, &readable, &newest, anchor.is_none(), expired)
-            };
 
             // A longer history is worth more than a faster read of its end.
-            if apply_limit(&mut expired) {
-                expired = by_age;
-                is_limited = apply_limit(&mut expired);
+            if size_limit::apply(limit, &log, &readable, &newest, start, &mut expired) == Start::BySize {
+                expired = expired_by_age;
+                start = size_limit::apply(limit, &log, &readable, &newest, start, &mut expired);
             }
         }
+
         let keys: Vec<String> = expired.iter().map(|&index| layout::snapshot_manifest(index)).collect();
         delete_all(&**self.log.bucket(), &keys).await?;
         report.snapshots += keys.len();
         for index in expired {
             self.manifests.remove(&index);
         }
-        Ok(if is_limited { Start::BySize } else { anchor.map_or(Start::Unchanged, Start::ByAge) })
+        Ok(start)
     }
 
     /// Deletes parts that no remaining manifest references. Returns the last chunk that all remaining snapshots cover,
@@ -245,13 +245,13 @@ impl GarbageCollector {
     ) -> Result<ChunkSeq, BucketError> {
         // This LIST must start after the manifest deletes, so that it returns every manifest that can protect a part.
         let SnapshotListing { indexes, parts, .. } = self.list_snapshots().await?;
-        let mut named = HashSet::new();
+        let mut referenced = HashSet::new();
         let mut oldest: Option<(LogIndex, ChunkSeq)> = None;
         for &index in &indexes {
             match self.snapshot_info(index).await {
-                Ok(kept) => {
-                    oldest = oldest.or(Some((index, kept.seq)));
-                    named.extend(kept.parts.keys().cloned());
+                Ok(snapshot) => {
+                    oldest = oldest.or(Some((index, snapshot.seq)));
+                    referenced.extend(snapshot.parts.keys().cloned());
                 }
                 Err(ReadError::Store(error)) => return Err(error),
                 // Its references are unknown, so no part is certain to be unused.
@@ -264,7 +264,7 @@ impl GarbageCollector {
 
         let unused: Vec<String> = parts
             .into_iter()
-            .filter(|(index, key)| *index < newest.index() && !named.contains(key))
+            .filter(|(index, key)| *index < newest.index() && !referenced.contains(key))
             .map(|(_, key)| key)
             .collect();
         delete_all(&**self.log.bucket(), &unused).await?;
@@ -315,10 +315,10 @@ impl GarbageCollector {
         covered: ChunkSeq,
         report: &mut GcReport,
     ) -> Result<(), BucketError> {
-        let mut unneeded = Vec::new();
+        let mut covered_segments = Vec::new();
         for segment in &listing.segments {
             if segment.last <= covered {
-                unneeded.push(layout::segment(segment.first, segment.last));
+                covered_segments.push(layout::segment(segment.first, segment.last));
                 continue;
             }
 
@@ -339,8 +339,8 @@ impl GarbageCollector {
             }
         }
 
-        delete_all(&**self.log.bucket(), &unneeded).await?;
-        report.segments += unneeded.len();
+        delete_all(&**self.log.bucket(), &covered_segments).await?;
+        report.segments += covered_segments.len();
         Ok(())
     }
 
@@ -440,9 +440,7 @@ fn expired(older: &[(LogIndex, UnixMillis)], anchor: Option<LogIndex>, retention
             || at == anchor
             // Absolute difference: after a snapshot from a clock far ahead, all later ones would look too early.
             || (at > anchor && last_kept.is_none_or(|last| created_at.0.abs_diff(last) >= step));
-        // `i64::MIN` marks an unreadable manifest.
-        let readable = created_at.0 > i64::MIN;
-        if keep && readable {
+        if keep && created_at != UNREADABLE {
             last_kept = Some(created_at.0);
         } else {
             expired.push(index);
@@ -455,7 +453,7 @@ fn expired(older: &[(LogIndex, UnixMillis)], anchor: Option<LogIndex>, retention
 /// A read of a recent point, as for an undelete, then costs in proportion to that point's age, however busy the cluster is.
 /// Their number grows with the logarithm of the entries in one time step.
 fn sparing_recent(older: &[(LogIndex, UnixMillis)], expired: &[LogIndex]) -> Vec<LogIndex> {
-    let readable = older.iter().filter(|(_, created_at)| created_at.0 > i64::MIN).map(|(index, _)| *index);
+    let readable = older.iter().filter(|(_, created_at)| *created_at != UNREADABLE).map(|(index, _)| *index);
     let retained: Vec<LogIndex> = readable.skip_while(|index| expired.contains(index)).collect();
 
     let mut expired = expired.to_vec();

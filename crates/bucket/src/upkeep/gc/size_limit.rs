@@ -3,7 +3,7 @@
 //! The history is everything that the bucket holds beside the newest snapshot: the log, and the parts that only older
 //! snapshots name. The limit only expires snapshots earlier than their age would, so the rules for deleting are unchanged.
 
-use super::{GarbageCollector, SNAPSHOTS_MIN, SnapshotInfo};
+use super::{GarbageCollector, SNAPSHOTS_MIN, SnapshotInfo, Start};
 use crate::log::LogListing;
 use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, LogIndex};
@@ -51,17 +51,16 @@ impl GarbageCollector {
     }
 }
 
-/// Changes `expired`, which age has chosen from the ascending `older`, so that the rest fits into `limit`. Returns whether the
-/// history must now start later than age requires, at the oldest remaining snapshot. With `keeps_whole_log`, age
-/// would delete none of the log.
+/// Changes `expired`, which age has chosen from the ascending `older`, so that the rest fits into `limit`. Returns
+/// [`Start::BySize`] if the history must now start later than `start_by_age`, and otherwise `start_by_age`.
 pub(super) fn apply(
     limit: u64,
     log: &LogListing,
     older: &[(LogIndex, &SnapshotInfo)],
     newest: &SnapshotInfo,
-    keeps_whole_log: bool,
+    start_by_age: Start,
     expired: &mut Vec<LogIndex>,
-) -> bool {
+) -> Start {
     let mut kept: Vec<(LogIndex, &SnapshotInfo)> = Vec::new();
     for &(index, snapshot) in older {
         // Age thins snapshots out by time. Under heavy writes that would leave none to shorten the history to.
@@ -76,21 +75,22 @@ pub(super) fn apply(
     }
     if kept.is_empty() {
         // The log is the only way around a damaged newest snapshot.
-        return false;
+        return start_by_age;
     }
 
-    let oldest = |from: usize| kept.get(from).map_or(newest, |(_, snapshot)| snapshot);
-    let fits = |from: usize, after: ChunkSeq| {
-        parts_bytes(kept[from..].iter().map(|(_, snapshot)| *snapshot), newest) + log_bytes(log, after) <= limit
+    let oldest = |first_kept: usize| kept.get(first_kept).map_or(newest, |(_, snapshot)| snapshot);
+    let fits = |first_kept: usize, after: ChunkSeq| {
+        parts_bytes(kept[first_kept..].iter().map(|(_, snapshot)| *snapshot), newest) + log_bytes(log, after) <= limit
     };
+    let keeps_whole_log = start_by_age == Start::Unchanged;
     if fits(0, if keeps_whole_log { ChunkSeq(0) } else { oldest(0).seq }) {
-        return false;
+        return start_by_age;
     }
 
     let expirable = kept.len().saturating_sub(SNAPSHOTS_MIN - 1);
-    let from = (0..expirable).find(|&from| fits(from, oldest(from).seq)).unwrap_or(expirable);
-    expired.extend(kept[..from].iter().map(|(index, _)| *index));
-    from > 0 || keeps_whole_log
+    let first_kept = (0..expirable).find(|&first_kept| fits(first_kept, oldest(first_kept).seq)).unwrap_or(expirable);
+    expired.extend(kept[..first_kept].iter().map(|(index, _)| *index));
+    if first_kept > 0 || keeps_whole_log { Start::BySize } else { start_by_age }
 }
 
 /// The bytes of the parts that `snapshots` name and `newest` does not.
