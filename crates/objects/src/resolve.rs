@@ -129,41 +129,41 @@ async fn resolve(
     let started = Instant::now();
     // One budget for all tries, so that a congested link is eventually left to a single request.
     let mut hedges_left = if mode == Mode::Hedged { HEDGES_MAX } else { 0 };
-    let mut tries = Backoff::new(bucket.retry_policy());
-    let mut unclear = false;
+    let mut backoff = Backoff::new(bucket.retry_policy());
+    let mut may_be_applied = false;
     let mut false_conflicts = 0;
-    let is_unchanged = |found: &Object| Some(&found.version) == expected && !is_mine(&found.bytes);
+    let is_unchanged = |stored: &Object| Some(&stored.version) == expected && !is_mine(&stored.bytes);
 
     loop {
         let hedges_before = hedges_left;
         let written = write_hedged(bucket, key, expected, &bytes, &mut hedges_left).await;
         // Of several copies, any may have been applied.
-        unclear |= hedges_left < hedges_before;
+        may_be_applied |= hedges_left < hedges_before;
         // On a slow link, the first attempt alone can outlast the time for retries.
-        if tries.count == 1 && bytes.len() as u64 >= LARGE_WRITE_BYTES {
-            tries = Backoff::new(bucket.retry_policy());
+        if backoff.count == 1 && bytes.len() as u64 >= LARGE_WRITE_BYTES {
+            backoff = Backoff::new(bucket.retry_policy());
         }
 
         let error = match written {
-            Ok(Some(version)) => return Ok(Resolved::Mine(version)),
-            // A conflict: read the object to find out who wrote it.
-            Ok(None) => match bucket.get(key).await {
-                Ok(Some(found)) if mode != Mode::Probing && is_unchanged(&found) => {
+            Ok(SwapOutcome::Swapped(version)) => return Ok(Resolved::Mine(version)),
+            // Read the object to find out who wrote it.
+            Ok(SwapOutcome::Conflict) => match bucket.get(key).await {
+                Ok(Some(stored)) if mode != Mode::Probing && is_unchanged(&stored) => {
                     false_conflicts += 1;
                     let persists = false_conflicts >= FALSE_CONFLICTS_MAX;
                     let kind = if persists { ErrorKind::Refused } else { ErrorKind::Unavailable };
                     BucketError::new(kind, "swap", key, FALSE_CONFLICT)
                 }
-                Ok(found) => return Ok(classify(found, unclear, is_mine)),
+                Ok(stored) => return Ok(classify(stored, may_be_applied, is_mine)),
                 Err(e) => e,
             },
             Err(e) if e.kind == ErrorKind::Unclear => {
-                unclear = true;
+                may_be_applied = true;
                 match bucket.get(key).await {
                     // Unchanged so far: retry with the same bytes.
                     Ok(None) if expected.is_none() => e,
-                    Ok(Some(found)) if is_unchanged(&found) => e,
-                    Ok(found) => return Ok(classify(found, unclear, is_mine)),
+                    Ok(Some(stored)) if is_unchanged(&stored) => e,
+                    Ok(stored) => return Ok(classify(stored, may_be_applied, is_mine)),
                     Err(e) => e,
                 }
             }
@@ -171,15 +171,15 @@ async fn resolve(
         };
 
         if error.kind == ErrorKind::Refused {
-            return Err(with_unknown_outcome(error, unclear));
+            return Err(with_unknown_outcome(error, may_be_applied));
         }
 
-        tracing::debug!(key, error = %error.reason, tries = tries.count, "conditional write not resolved yet");
+        tracing::debug!(key, error = %error.reason, tries = backoff.count, "conditional write not resolved yet");
         if is_throttled(&error) && started.elapsed() < THROTTLE_WINDOW {
-            tries.pause = THROTTLE_PAUSE;
+            backoff.pause = THROTTLE_PAUSE;
         }
-        if !tries.pause().await {
-            return Err(with_unknown_outcome(error, unclear));
+        if !backoff.pause().await {
+            return Err(with_unknown_outcome(error, may_be_applied));
         }
         bucket.repeats(key);
     }
@@ -193,7 +193,7 @@ async fn write_hedged(
     expected: Option<&Version>,
     bytes: &Bytes,
     hedges_left: &mut u32,
-) -> Result<Option<Version>> {
+) -> Result<SwapOutcome> {
     let write = || write_once(bucket, key, expected, bytes.clone());
     let mut in_flight = FuturesUnordered::from_iter([write()]);
     loop {
@@ -227,26 +227,18 @@ async fn until_overdue(bucket: &dyn Bucket, bytes: u64) {
     }
 }
 
-/// Returns the new version, or `None` on a conflict.
-async fn write_once(
-    bucket: &dyn Bucket,
-    key: &str,
-    expected: Option<&Version>,
-    bytes: Bytes,
-) -> Result<Option<Version>> {
+/// Swaps the object, or creates it if no version is `expected`.
+async fn write_once(bucket: &dyn Bucket, key: &str, expected: Option<&Version>, bytes: Bytes) -> Result<SwapOutcome> {
     let blind = may_overwrite(key, expected.is_some());
     let current = if blind { bucket.get(key).await?.map(|found| found.version) } else { None };
     let expected = current.as_ref().or(expected);
-    match expected {
-        None => match bucket.create(key, bytes).await? {
-            CreateOutcome::Created(version) => Ok(Some(version)),
-            CreateOutcome::Exists => Ok(None),
-        },
-        Some(_) => match bucket.swap(key, expected, bytes).await? {
-            SwapOutcome::Swapped(version) => Ok(Some(version)),
-            SwapOutcome::Conflict => Ok(None),
-        },
+    if expected.is_some() {
+        return bucket.swap(key, expected, bytes).await;
     }
+    Ok(match bucket.create(key, bytes).await? {
+        CreateOutcome::Created(version) => SwapOutcome::Swapped(version),
+        CreateOutcome::Exists => SwapOutcome::Conflict,
+    })
 }
 
 fn classify(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync)) -> Resolved {

@@ -132,32 +132,32 @@ impl CredentialProvider for Bridge {
         // The lock is held during the fetch, so that one fetch serves all waiters.
         let mut cached = self.cached.lock().await;
         let now = SystemTime::now();
-        if let Some((credential, until)) = &*cached
-            && *until > now
+        if let Some((credential, refresh_at)) = &*cached
+            && *refresh_at > now
         {
             return Ok(Arc::clone(credential));
         }
 
-        let found = self.provider.provide_credentials().await.map_err(|e| object_store::Error::Generic {
+        let fetched = self.provider.provide_credentials().await.map_err(|e| object_store::Error::Generic {
             store: "S3",
             source: format!("{}, but it provides no credentials: {}", self.why, chain(&e)).into(),
         })?;
-        if [found.access_key_id(), found.session_token().unwrap_or_default()].concat().contains(char::is_control) {
+        if [fetched.access_key_id(), fetched.session_token().unwrap_or_default()].concat().contains(char::is_control) {
             let source = format!("{}, but its key has a control character: remove it", self.why).into();
             return Err(object_store::Error::Generic { store: "S3", source });
         }
 
         let credential = Arc::new(AwsCredential {
-            key_id: found.access_key_id().to_string(),
-            secret_key: found.secret_access_key().to_string(),
-            token: found.session_token().map(str::to_string),
+            key_id: fetched.access_key_id().to_string(),
+            secret_key: fetched.secret_access_key().to_string(),
+            token: fetched.session_token().map(str::to_string),
         });
-        let until = match found.expiry() {
+        let refresh_at = match fetched.expiry() {
             // Short-lived credentials are used for at least half their lifetime, despite the margin.
             Some(expiry) => (expiry - EXPIRY_MARGIN).max(now + expiry.duration_since(now).unwrap_or_default() / 2),
             None => now + UNDATED_AGE_MAX,
         };
-        *cached = Some((Arc::clone(&credential), until));
+        *cached = Some((Arc::clone(&credential), refresh_at));
         Ok(credential)
     }
 }

@@ -54,10 +54,11 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        let last = self.last.lock().clone().filter(|(_, given)| given.elapsed() < VALID_FOR);
+        let last = self.last.lock().clone().filter(|(_, fetched_at)| fetched_at.elapsed() < VALID_FOR);
         let Some((last, _)) = last else { return fetch(&*self.inner, &self.last, &self.errors).await };
-        let Ok(mut failed) = Arc::clone(&self.failed).try_lock_owned() else { return Ok(last) };
-        if failed.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
+        // If it is locked, a refresh is already running.
+        let Ok(mut failed_at) = Arc::clone(&self.failed).try_lock_owned() else { return Ok(last) };
+        if failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return Ok(last);
         }
 
@@ -65,7 +66,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
         let cached = Arc::clone(&self.last);
         let errors = Arc::clone(&self.errors);
         let mut refresh = async move {
-            *failed = match fetch(&*inner, &cached, &errors).await {
+            *failed_at = match fetch(&*inner, &cached, &errors).await {
                 Ok(_) => None,
                 Err(error) => {
                     tracing::warn!(

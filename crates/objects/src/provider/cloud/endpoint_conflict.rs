@@ -11,12 +11,12 @@ pub(super) const VARIABLE: &str = "AWS_ENDPOINT_URL_S3";
 
 /// Whether the cluster's data is at the variable's endpoint. `of_variable` is an error if that URL is not allowed.
 pub(super) async fn cluster_is_at_variable(of_file: &CloudBucket, of_variable: Result<CloudBucket>) -> Result<bool> {
-    let found = match of_variable {
+    let checked = match of_variable {
         Ok(bucket) => has_cluster(&bucket).await,
         Err(error) => Err(error),
     };
-    let at_variable = match found {
-        Ok(found) => found,
+    let at_variable = match checked {
+        Ok(at_variable) => at_variable,
         Err(_) if has_cluster(of_file).await? => false,
         Err(error) => {
             let reason = format!(

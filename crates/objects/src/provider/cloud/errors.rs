@@ -20,12 +20,12 @@ pub(crate) enum NotWritten {
 }
 
 /// Classifies the error of a conditional write, which is sent only once.
-pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, note: &OutcomeSlot) -> NotWritten {
+pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, outcome: &OutcomeSlot) -> NotWritten {
     let failure = Failure::of(e);
     let has = |symptom| failure.symptoms.has(symptom);
     let error = |kind| NotWritten::Error(BucketError::new(kind, op, key, failure.explain()));
 
-    let status = match note.get() {
+    let status = match outcome.get() {
         // Never sent: no connection, or no credentials.
         None | Some(Outcome::NotSent) => return error(failure.credentials.unwrap_or(ErrorKind::Unavailable)),
         Some(Outcome::NoResponse) => return error(ErrorKind::Unclear),

@@ -42,14 +42,14 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
 
     let headers = object_headers(config)?;
     let budget = Arc::new(RetryBudget::default());
-    let bucket = |limits: Limits, class| {
+    let open = |limits: Limits, class| {
         let wire = Wire::to_store(limits.timeout, None)?
             .for_store(metrics, &budget)
             .with_object_headers(headers.clone())
             .with_goog_hash();
         bucket(config, &prefix, endpoint.as_deref(), limits, class, &credentials, &wire)
     };
-    Ok((Arc::new(bucket(Limits::data(config), class)?), Arc::new(bucket(Limits::control(config), STANDARD)?)))
+    Ok((Arc::new(open(Limits::data(config), class)?), Arc::new(open(Limits::control(config), STANDARD)?)))
 }
 
 pub(super) fn validate(config: &BucketConfig) -> Result<()> {

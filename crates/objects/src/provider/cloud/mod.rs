@@ -164,16 +164,16 @@ impl CloudBucket {
 
     async fn put(&self, op: &'static str, key: &str, mode: PutMode, bytes: Bytes) -> Result<Option<Version>> {
         let path = self.path(op, key)?;
-        let note = OutcomeSlot::default();
+        let outcome = OutcomeSlot::default();
         let mut options = PutOptions { mode, attributes: self.attributes(), ..PutOptions::default() };
-        options.extensions.insert(note.clone());
+        options.extensions.insert(outcome.clone());
         OfProbe::mark(key, &mut options.extensions);
         match self.once.put_opts(&path, PutPayload::from_bytes(bytes), options).await {
             Ok(put) => match self.version(put.e_tag, put.version) {
                 Some(version) => Ok(Some(version)),
                 None => Err(BucketError::outcome_unknown(op, key, "the store's response to the write has no version")),
             },
-            Err(e) => match classify_conditional(op, key, &e, &note) {
+            Err(e) => match classify_conditional(op, key, &e, &outcome) {
                 NotWritten::Condition => Ok(None),
                 NotWritten::Error(e) => Err(e),
             },
@@ -228,20 +228,20 @@ impl CloudBucket {
 }
 
 /// Reads a whole body, and checks it against the declared length.
-async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes> {
-    let expected = found.range.end.saturating_sub(found.range.start);
+async fn collect(op: &'static str, key: &str, response: GetResult) -> Result<Bytes> {
+    let expected = response.range.end.saturating_sub(response.range.start);
     if expected > OBJECT_BYTES_MAX {
         let why = format!("it has {expected} bytes, at most {OBJECT_BYTES_MAX} are read in one piece");
         return Err(BucketError::refused(op, key, why));
     }
 
-    let mut body = found.into_stream();
-    let mut whole: Option<Bytes> = None;
+    let mut body = response.into_stream();
+    let mut only_piece: Option<Bytes> = None;
     let mut joined = BytesMut::new();
     while let Some(piece) = body.try_next().await.map_err(|e| classify(op, key, &e, ErrorKind::Unavailable))? {
         // Most bodies arrive as one piece, which needs no copy.
-        match whole.take() {
-            None if joined.is_empty() => whole = Some(piece),
+        match only_piece.take() {
+            None if joined.is_empty() => only_piece = Some(piece),
             None => joined.extend_from_slice(&piece),
             Some(first) => {
                 joined.reserve(expected as usize);
@@ -254,7 +254,7 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
         }
     }
 
-    let bytes = whole.unwrap_or_else(|| joined.freeze());
+    let bytes = only_piece.unwrap_or_else(|| joined.freeze());
     if bytes.len() as u64 != expected {
         return Err(BucketError::unavailable(op, key, format_args!("{} bytes arrived of {expected}", bytes.len())));
     }

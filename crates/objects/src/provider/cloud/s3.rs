@@ -36,21 +36,21 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     let wire = Wire::to_services(setup.extra_roots.as_deref())?;
     let slot = credentials::TrialSlot::default();
     let errors = &metrics.credential_errors;
-    let found =
+    let resolved =
         credentials::aws::provider(config.variables, &setup.plain_builder(), &wire, slot.clone(), errors.clone())
             .await?;
-    setup.region = setup.region.or(found.region);
+    setup.region = setup.region.or(resolved.region);
     setup.check_partition()?;
-    let provider = credentials::with_fallback(found.provider, errors.clone());
+    let provider = credentials::with_fallback(resolved.provider, errors.clone());
 
     // Small and rewritten all the time: not for a class that bills by the month.
     let control = |setup: &Setup<'_>| setup.bucket(Limits::control(config), &provider, None, metrics);
     if let Some(variable) = setup.conflicting_endpoint() {
         let allowed = check_endpoint_of(endpoint_conflict::VARIABLE, &variable, setup.allow_http);
-        let other = Setup { endpoint: Some(variable), budget: Arc::default(), ..setup.clone() };
-        let of_variable = allowed.and_then(|()| control(&other));
+        let at_variable = Setup { endpoint: Some(variable), budget: Arc::default(), ..setup.clone() };
+        let of_variable = allowed.and_then(|()| control(&at_variable));
         if endpoint_conflict::cluster_is_at_variable(&control(&setup)?, of_variable).await? {
-            setup = other;
+            setup = at_variable;
         }
     }
 
@@ -106,6 +106,22 @@ fn extra_roots(variables: Variables) -> Result<Option<Vec<u8>>> {
         .map_err(|e| invalid(format!("{} names {path:?}, which cannot be read: {e}", variables.name(CA_BUNDLE))))
 }
 
+/// The class that writes must name. `None` if `storage.class` is the bucket's standard one.
+fn storage_class(config: &BucketConfig, dialect: &Dialect) -> Result<Option<String>> {
+    match config.class.as_deref() {
+        None | Some(STANDARD) => Ok(None),
+        Some("EXPRESS_ONEZONE") if matches!(dialect, Dialect::S3Express) => Ok(None),
+        Some("EXPRESS_ONEZONE") => Err(invalid(format!(
+            "storage.class \"EXPRESS_ONEZONE\" needs a directory bucket, whose name ends in \"--x-s3\": {:?} is not one",
+            config.bucket
+        ))),
+        Some(class @ ("STANDARD_IA" | "INTELLIGENT_TIERING")) => Ok(Some(class.to_string())),
+        Some(other) => Err(invalid(format!(
+            "storage.class {other:?} is not one of \"STANDARD\", \"STANDARD_IA\", \"INTELLIGENT_TIERING\", \"EXPRESS_ONEZONE\""
+        ))),
+    }
+}
+
 #[derive(Clone)]
 struct Setup<'a> {
     config: &'a BucketConfig,
@@ -148,23 +164,7 @@ impl<'a> Setup<'a> {
             Dialect::S3 { unquoted_etags: Arc::default() }
         };
 
-        let class = match config.class.as_deref() {
-            None | Some(STANDARD) => None,
-            Some("EXPRESS_ONEZONE") if matches!(dialect, Dialect::S3Express) => None,
-            Some("EXPRESS_ONEZONE") => {
-                return Err(invalid(format!(
-                    "storage.class \"EXPRESS_ONEZONE\" needs a directory bucket, whose name ends in \"--x-s3\": {:?} \
-                     is not one",
-                    config.bucket
-                )));
-            }
-            Some(class @ ("STANDARD_IA" | "INTELLIGENT_TIERING")) => Some(class.to_string()),
-            Some(other) => {
-                return Err(invalid(format!(
-                    "storage.class {other:?} is not one of \"STANDARD\", \"STANDARD_IA\", \"INTELLIGENT_TIERING\", \"EXPRESS_ONEZONE\""
-                )));
-            }
-        };
+        let class = storage_class(config, &dialect)?;
 
         Ok(Setup {
             config,

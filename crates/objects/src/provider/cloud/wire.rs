@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::response::Parts;
 use http::{HeaderMap, Method, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use object_store::ClientOptions;
@@ -156,6 +157,37 @@ impl Wire {
         self.proxies.for_url(url).map(|proxy| format!(", through {proxy}")).unwrap_or_default()
     }
 
+    /// Replaces a status that `object_store` would mishandle. Returns the error's `text`, which then names the original.
+    fn correct_status(&self, head: &mut Parts, mut text: String, set_outcome: &dyn Fn(Outcome)) -> String {
+        if self.metrics.is_some() && head.status == StatusCode::NOT_FOUND && !is_stores_404(&text) {
+            // Proxies such as Traefik respond with 404 while they have no healthy backend. As a 502 it is retried, and
+            // no layer above can take it for a missing object.
+            head.status = StatusCode::BAD_GATEWAY;
+            set_outcome(Outcome::Responded(head.status));
+            text = format!("{FOREIGN_404}: {text}");
+        }
+
+        if let Some(region) = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok())
+            && head.status == StatusCode::MOVED_PERMANENTLY
+        {
+            // `object_store` discards the body of a redirect, and with it the region.
+            text = format!(
+                "sent as {}: <Error><Code>PermanentRedirect</Code><Region>{region}</Region></Error>",
+                head.status
+            );
+            head.status = StatusCode::BAD_REQUEST;
+        }
+
+        let is_other_4xx = head.status.is_client_error() && head.status != StatusCode::TOO_MANY_REQUESTS;
+        if self.metrics.is_some() && is_other_4xx && has_throttling_code(&text) {
+            // Some stores throttle with a 400 or a 403, which `object_store` would not retry.
+            text = format!("sent as {}: {text}", head.status);
+            head.status = StatusCode::TOO_MANY_REQUESTS;
+            set_outcome(Outcome::Responded(head.status));
+        }
+        text
+    }
+
     /// For other libraries that call the provider's services.
     #[cfg(feature = "aws-profile")]
     pub fn client(&self) -> &reqwest::Client {
@@ -173,24 +205,24 @@ impl HttpConnector for Wire {
 impl HttpService for Wire {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
-        let note = parts.extensions.get::<OutcomeSlot>().cloned();
-        let set = |fate| {
-            if let Some(note) = &note {
-                *note.0.lock() = Some(fate);
+        let slot = parts.extensions.get::<OutcomeSlot>().cloned();
+        let set_outcome = |outcome| {
+            if let Some(slot) = &slot {
+                *slot.0.lock() = Some(outcome);
             }
         };
-        let ended = |response| {
+        let count_request = |status| {
             if let Some(metrics) = &self.metrics {
-                metrics.requests.ended(&parts.method, parts.uri.query().unwrap_or_default(), response);
+                metrics.requests.ended(&parts.method, parts.uri.query().unwrap_or_default(), status);
             }
         };
-        let track_outage = |response| {
+        let track_outage = |status| {
             if let Some(metrics) = &self.metrics {
-                metrics.outage.record(&parts.method, parts.uri.query().unwrap_or_default(), response);
+                metrics.outage.record(&parts.method, parts.uri.query().unwrap_or_default(), status);
             }
         };
         let target = Target::of(&parts.method, &parts.uri);
-        let record = |status: StatusCode, text: &str| {
+        let record_response = |status: StatusCode, text: &str| {
             track_outage(Some(status));
             if let Some(budget) = &self.budget {
                 budget.record(&target, status, text);
@@ -200,7 +232,7 @@ impl HttpService for Wire {
         if let Some(budget) = &self.budget
             && let Err(withheld) = budget.admit(&target).await
         {
-            set(Outcome::NotSent);
+            set_outcome(Outcome::NotSent);
             return Err(HttpError::new(HttpErrorKind::Connect, withheld));
         }
 
@@ -209,7 +241,7 @@ impl HttpService for Wire {
             parts.uri.to_string().parse::<reqwest::Url>().map_err(|e| HttpError::new(HttpErrorKind::Unknown, e))?;
         let proxy = self.through(&url);
         if let Some(metrics) = &self.metrics {
-            note_route(metrics, &url, &proxy);
+            record_route(metrics, &url, &proxy);
         }
 
         let mut request = reqwest::Request::new(parts.method.clone(), url);
@@ -224,107 +256,80 @@ impl HttpService for Wire {
         let sending = self.uplink.begin(length);
         *request.body_mut() = Some(reqwest::Body::wrap(sending.body(body)));
 
-        set(Outcome::NoResponse);
-        let response = tokio::select! {
+        set_outcome(Outcome::NoResponse);
+        let finished = tokio::select! {
             biased;
             response = self.client.execute(request) => Some(response),
             () = sending.stalled() => None,
         };
-        let response = match response {
-            Some(Ok(response)) => response,
-            Some(Err(e)) => {
-                ended(None);
-                track_outage(None);
-                if e.is_connect() {
-                    set(Outcome::NotSent);
-                }
-                return Err(http_error(e, &proxy));
+        let Some(response) = finished else {
+            count_request(None);
+            track_outage(None);
+            if let Some(budget) = &self.budget {
+                budget.record_timeout(&target);
             }
-            None => {
-                ended(None);
-                track_outage(None);
-                if let Some(budget) = &self.budget {
-                    budget.record_timeout(&target);
-                }
-                let text = format!("{}{proxy}", TimedOut(self.timeout));
-                return Err(HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(text)));
-            }
+            let text = format!("{}{proxy}", TimedOut(self.timeout));
+            return Err(HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(text)));
         };
+        let response = response.map_err(|e| {
+            count_request(None);
+            track_outage(None);
+            if e.is_connect() {
+                set_outcome(Outcome::NotSent);
+            }
+            http_error(e, &proxy)
+        })?;
         if response.status().is_success() {
             sending.succeeded();
         }
-        ended(Some(response.status()));
-        set(Outcome::Responded(response.status()));
+        count_request(Some(response.status()));
+        set_outcome(Outcome::Responded(response.status()));
 
         let response: http::Response<reqwest::Body> = response.into();
-        let (mut parts_back, body) = response.into_parts();
-        // Error bodies are sanitized below. `object_store` would otherwise report an oversized or non-text body instead
-        // of the status.
-        let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
-        if plain {
-            record(parts_back.status, "");
-            let is_probe = parts.extensions.get::<OfProbe>().is_some();
-            if let Some(metrics) = &self.metrics {
-                let mut traits = metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                if is_probe {
-                    traits.observe(&parts_back.headers);
-                } else {
-                    traits.observe_server(&parts_back.headers);
-                }
+        let (mut head, body) = response.into_parts();
+        let timeout = self.timeout;
+        let with_timeout = move |body| IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(timeout)), timeout };
+        let has_error_body = !head.status.is_success() && parts.method != Method::HEAD;
+        if has_error_body {
+            // Sanitized, because `object_store` would report an oversized or non-text body instead of the status.
+            let text = error_text(with_timeout(body)).await;
+            let text = self.correct_status(&mut head, text, &set_outcome);
+            record_response(head.status, &text);
+            return Ok(HttpResponse::from_parts(head, HttpResponseBody::from(text)));
+        }
+
+        record_response(head.status, "");
+        if let Some(metrics) = &self.metrics {
+            let mut traits = metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            if parts.extensions.get::<OfProbe>().is_some() {
+                traits.observe(&head.headers);
+            } else {
+                traits.observe_server(&head.headers);
             }
         }
 
-        let body = IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
-        let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
-        if plain && lists {
-            let page = http_body_util::BodyExt::collect(body).await?.to_bytes();
-            if let Some(listing) = xml::own_listing(&page) {
-                return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(listing)));
-            }
-            // Report it as a server error, so that it is retried.
-            parts_back.status = StatusCode::INTERNAL_SERVER_ERROR;
-            let text = redacted(&String::from_utf8_lossy(&page));
-            return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)));
+        let body = with_timeout(body);
+        if parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query) {
+            return listing_response(head, body).await;
         }
-        if plain {
-            return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::new(body)));
-        }
-
-        let mut text = error_text(body).await;
-        if self.metrics.is_some() && parts_back.status == StatusCode::NOT_FOUND && !is_stores_404(&text) {
-            // Proxies such as Traefik respond with 404 while they have no healthy backend. As a 502 it is retried, and
-            // no layer above can take it for a missing object.
-            parts_back.status = StatusCode::BAD_GATEWAY;
-            set(Outcome::Responded(parts_back.status));
-            text = format!("{FOREIGN_404}: {text}");
-        }
-
-        if let Some(region) = parts_back.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok())
-            && parts_back.status == StatusCode::MOVED_PERMANENTLY
-        {
-            // `object_store` discards the body of a redirect, and with it the region.
-            text = format!(
-                "sent as {}: <Error><Code>PermanentRedirect</Code><Region>{region}</Region></Error>",
-                parts_back.status
-            );
-            parts_back.status = StatusCode::BAD_REQUEST;
-        }
-
-        let is_other_4xx = parts_back.status.is_client_error() && parts_back.status != StatusCode::TOO_MANY_REQUESTS;
-        if self.metrics.is_some() && is_other_4xx && has_throttling_code(&text) {
-            // Some stores throttle with a 400 or a 403, which `object_store` would not retry.
-            text = format!("sent as {}: {text}", parts_back.status);
-            parts_back.status = StatusCode::TOO_MANY_REQUESTS;
-            set(Outcome::Responded(parts_back.status));
-        }
-
-        record(parts_back.status, &text);
-        Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)))
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
     }
 }
 
+/// Reads a page of a listing, and removes its foreign keys.
+async fn listing_response(mut head: Parts, body: IdleTimeoutBody) -> Result<HttpResponse, HttpError> {
+    let page = http_body_util::BodyExt::collect(body).await?.to_bytes();
+    if let Some(listing) = xml::without_foreign_keys(&page) {
+        return Ok(HttpResponse::from_parts(head, HttpResponseBody::from(listing)));
+    }
+    // It is not a listing. Report it as a server error, so that it is retried.
+    head.status = StatusCode::INTERNAL_SERVER_ERROR;
+    let text = redacted(&String::from_utf8_lossy(&page));
+    Ok(HttpResponse::from_parts(head, HttpResponseBody::from(text)))
+}
+
 /// Records where the first request to the store goes, and logs it if a proxy applies.
-fn note_route(metrics: &BucketMetrics, url: &reqwest::Url, proxy: &str) {
+fn record_route(metrics: &BucketMetrics, url: &reqwest::Url, proxy: &str) {
     metrics.route.get_or_init(|| {
         let route = format!("{}{proxy}", url.origin().ascii_serialization());
         if !proxy.is_empty() {

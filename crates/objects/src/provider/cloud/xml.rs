@@ -34,31 +34,34 @@ pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
 /// A key that is not a valid `object_store` path, such as `a//b`, would fail the whole listing, and a directory marker,
 /// `a/`, would be reported as `a`. Amazon S3 may return an error body with status 200, which `object_store` reads as an
 /// empty last page. The log would then seem to end early, and snapshot parts would seem unreferenced.
-pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
+pub(super) fn without_foreign_keys(page: &[u8]) -> Option<Bytes> {
     let page = String::from_utf8_lossy(page);
     let page = page.trim_start_matches(BYTE_ORDER_MARK);
-    let has_path = |key: &str| unescape(key).is_ok_and(|key| !key.ends_with('/') && Path::parse(key).is_ok());
+    let is_valid_path = |key: &str| unescape(key).is_ok_and(|key| !key.ends_with('/') && Path::parse(key).is_ok());
 
     let mut reader = Reader::from_str(page);
     let mut is_listing = false;
     reader.config_mut().allow_dangling_amp = true;
     let mut kept = String::with_capacity(page.len());
-    let mut copied = 0;
+    let mut copy_from = 0;
 
     loop {
         let start = reader.buffer_position() as usize;
         let tag = match reader.read_event().ok()? {
-            Event::Start(tag) | Event::Empty(tag) if !is_listing => {
-                is_listing = matches!(tag.local_name().as_ref(), "ListBucketResult" | "EnumerationResults");
-                is_listing.then_some(tag)?
+            Event::Start(root) | Event::Empty(root) if !is_listing => {
+                if !matches!(root.local_name().as_ref(), "ListBucketResult" | "EnumerationResults") {
+                    return None;
+                }
+                is_listing = true;
+                continue;
             }
             Event::Start(tag) => tag,
-            Event::Eof => return is_listing.then(|| (kept + &page[copied..]).into()),
+            Event::Eof => return is_listing.then(|| (kept + &page[copy_from..]).into()),
             _ => continue,
         };
 
         // S3 and GCS, then Azure.
-        let key = match tag.local_name().as_ref() {
+        let key_element = match tag.local_name().as_ref() {
             "Contents" => "Key",
             "Blob" => "Name",
             _ => continue,
@@ -66,9 +69,9 @@ pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
 
         reader.read_to_end(tag.name()).ok()?;
         let end = reader.buffer_position() as usize;
-        if !element(page.get(start..end)?, key).is_none_or(has_path) {
-            kept.push_str(&page[copied..start]);
-            copied = end;
+        if element(page.get(start..end)?, key_element).is_some_and(|key| !is_valid_path(key)) {
+            kept.push_str(&page[copy_from..start]);
+            copy_from = end;
         }
     }
 }
@@ -89,14 +92,14 @@ mod tests {
             };
             let all = page(&["a/", "é/a", "a//b", "a&#1;", "a&#0;", "a&#43;b", "a/../b", "z", "z&#47;"]);
             for start in ["", "\u{feff}"] {
-                let own = own_listing(format!("{start}{all}").as_bytes());
+                let own = without_foreign_keys(format!("{start}{all}").as_bytes());
                 assert_eq!(own, Some(page(&["é/a", "a&#43;b", "z"]).into()));
             }
-            assert!(own_listing(format!("<{root}/>").as_bytes()).is_some());
+            assert!(without_foreign_keys(format!("<{root}/>").as_bytes()).is_some());
             for other in
                 [String::new(), format!("<Error><Message>no {root}</Message></Error>"), format!("<a><{root}/></a>")]
             {
-                assert_eq!(own_listing(other.as_bytes()), None, "{other}");
+                assert_eq!(without_foreign_keys(other.as_bytes()), None, "{other}");
             }
         }
     }

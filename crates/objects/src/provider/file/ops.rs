@@ -191,35 +191,32 @@ fn discard(root: &Root, temporary: &Path) {
 
 pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutcome> {
     let path = root.path_of(key);
-    let plain = |e: io::Error| unchanged_error("create", key, &e);
-    root.prepare_write().map_err(plain)?;
+    let not_written = |e: io::Error| unchanged_error("create", key, &e);
+    root.prepare_write().map_err(not_written)?;
 
     // Fast path that avoids the write. The rename below is authoritative.
     if exists_durably(root, key, &path)? {
         return Ok(CreateOutcome::Exists);
     }
 
-    root.ensure_dir_of(&path).map_err(plain)?;
-    let written = write_temporary(root, bytes, None).map_err(plain)?;
+    root.ensure_dir_of(&path).map_err(not_written)?;
+    let written = write_temporary(root, bytes, None).map_err(not_written)?;
 
-    let mut moved = root.fs.publish(&written.path, &path);
-    if matches!(&moved, Err(e) if e.kind() == io::ErrorKind::NotFound)
+    let mut published = root.fs.publish(&written.path, &path);
+    if matches!(&published, Err(e) if e.kind() == io::ErrorKind::NotFound)
         && let Some(dir) = path.parent()
     {
         // A concurrent delete emptied the directory and removed it.
-        moved = root.recreate_dir(dir).and_then(|()| root.fs.publish(&written.path, &path));
+        published = root.recreate_dir(dir).and_then(|()| root.fs.publish(&written.path, &path));
     }
-    match moved {
-        Ok(()) => {}
-        Err(e) => {
-            discard(root, &written.path);
-            if e.kind() == io::ErrorKind::AlreadyExists {
-                // Report `Exists` even if it has been deleted since.
-                exists_durably(root, key, &path)?;
-                return Ok(CreateOutcome::Exists);
-            }
-            return Err(plain(e));
+    if let Err(e) = published {
+        discard(root, &written.path);
+        if e.kind() == io::ErrorKind::AlreadyExists {
+            // Report `Exists` even if it has been deleted since.
+            exists_durably(root, key, &path)?;
+            return Ok(CreateOutcome::Exists);
         }
+        return Err(not_written(e));
     }
 
     make_durable(root, &path).map_err(|e| {
@@ -255,23 +252,20 @@ pub(crate) fn swap(
     lock_timeout: Duration,
 ) -> Result<SwapOutcome> {
     let path = root.path_of(key);
-    let plain = |e: io::Error| unchanged_error("swap", key, &e);
-    let current = |root: &Root| match root.fs.stat(&path) {
-        Ok(stat) => Ok(Some(stat)),
-        Err(e) if absent(&e) => Ok(None),
-        Err(e) => Err(plain(e)),
+    let not_written = |e: io::Error| unchanged_error("swap", key, &e);
+
+    root.prepare_write().map_err(not_written)?;
+    let _lock = root.lock(key, lock_timeout).map_err(not_written)?;
+    let current = match root.fs.stat(&path) {
+        Ok(stat) if stat.is_file && version_of(&stat) == *expected => stat,
+        Err(e) if !absent(&e) => return Err(not_written(e)),
+        _ => return Ok(SwapOutcome::Conflict),
     };
 
-    root.prepare_write().map_err(plain)?;
-    let _lock = root.lock(key, lock_timeout).map_err(plain)?;
-    let Some(before) = current(root)?.filter(|s| s.is_file && version_of(s) == *expected) else {
-        return Ok(SwapOutcome::Conflict);
-    };
-
-    let written = write_temporary(root, bytes, Some(before.modified_ns)).map_err(plain)?;
+    let written = write_temporary(root, bytes, Some(current.modified_ns)).map_err(not_written)?;
     if let Err(e) = root.fs.replace(&written.path, &path) {
         discard(root, &written.path);
-        return Err(plain(e));
+        return Err(not_written(e));
     }
 
     make_durable(root, &path)
@@ -309,10 +303,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
     }
 
     for key in keys {
-        let path = root.path_of(key);
-        if path.parent().is_some_and(|dir| dirs.contains(dir)) {
-            root.remove_empty_dirs(&path);
-        }
+        root.remove_empty_dirs(&root.path_of(key));
     }
     Ok(())
 }

@@ -93,9 +93,9 @@ impl Root {
             )));
         }
 
-        let own = path.join(".netsy");
-        let locks = own.join("locks");
-        let all_temporary = own.join("tmp");
+        let netsy_dir = path.join(".netsy");
+        let locks = netsy_dir.join("locks");
+        let all_temporary = netsy_dir.join("tmp");
         for dir in [&locks, &all_temporary] {
             std::fs::create_dir_all(dir).map_err(|e| fail("cannot hold files", e))?;
         }
@@ -342,23 +342,23 @@ fn is_same_place(opened: &Metadata, found: &Metadata) -> bool {
 
 /// Like `create_dir_all`, but the new directories are durable.
 fn make_dirs(fs: &dyn FsOps, dir: &Path) -> io::Result<()> {
-    let mut made = Vec::new();
-    for above in dir.ancestors() {
-        match fs.create_dir(above) {
+    let mut missing = Vec::new();
+    for ancestor in dir.ancestors() {
+        match fs.create_dir(ancestor) {
             Ok(()) => {
-                made.push(above);
+                missing.push(ancestor);
                 break;
             }
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => break,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => made.push(above),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => missing.push(ancestor),
             // It exists but could not be created, like the file system's root or a child of a read-only directory.
-            Err(_) if above.is_dir() => break,
+            Err(_) if ancestor.is_dir() => break,
             Err(e) => return Err(e),
         }
     }
 
-    // `made` runs from the deepest directory up. Create and sync them from the top down.
-    for dir in made.iter().rev() {
+    // `missing` runs from the deepest directory up. Create and sync them from the top down.
+    for dir in missing.iter().rev() {
         match fs.create_dir(dir) {
             Ok(()) => {}
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
