@@ -141,12 +141,14 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
 
     read_auth(bolt, &mut |name, value| visit(Revision(1), 0, Record { name: name.as_bytes(), value: &value }.into()))?;
 
-    let mut last = (Revision(1), 0);
+    let mut last_revision = Revision(1);
+    let mut last_sub = 0;
     bolt.for_each("key", &mut |key, value| {
-        let parsed = parse_revision_key(&key).filter(|&(revision, sub, _)| (revision, sub) > last);
-        let (revision, sub, is_tombstone) =
-            parsed.ok_or_else(|| damaged(format!("the revision after {} is malformed or out of order", last.0)))?;
-        last = (revision, sub);
+        let parsed = parse_revision_key(&key).filter(|&(revision, sub, _)| (revision, sub) > (last_revision, last_sub));
+        let (revision, sub, is_tombstone) = parsed
+            .ok_or_else(|| damaged(format!("the revision after {last_revision} is malformed or out of order")))?;
+        last_revision = revision;
+        last_sub = sub;
 
         let kv: KeyValue = decode(format_args!("revision {revision}"), value)?;
         let KeyValue { key, value, version, .. } = kv;
@@ -178,7 +180,7 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
         Ok(())
     })?;
 
-    let revision = last.0.max(compacted);
+    let revision = last_revision.max(compacted);
     visit(revision, 0, Mutation::Compact { revision: compacted })?;
     Ok(revision)
 }

@@ -126,31 +126,31 @@ impl Item {
     }
 }
 
-fn small_buckets(state: &Outline<'_>) -> io::Result<BTreeMap<&'static str, Items>> {
+fn small_buckets(outline: &Outline<'_>) -> io::Result<BTreeMap<&'static str, Items>> {
     let number = |number: u64| number.to_be_bytes().to_vec();
     let named =
         |items: Vec<(&str, Vec<u8>)>| items.into_iter().map(|(name, value)| (name.into(), value)).collect::<Items>();
 
     let mut meta = vec![
-        ("consistent_index", number(state.index.0 + state.term.0)),
-        ("term", number(state.term.0)),
-        ("storageVersion", state.storage_version.into()),
-        (PROVENANCE, serde_json::to_vec(state.provenance)?),
+        ("consistent_index", number(outline.index.0 + outline.term.0)),
+        ("term", number(outline.term.0)),
+        ("storageVersion", outline.storage_version.into()),
+        (PROVENANCE, serde_json::to_vec(outline.provenance)?),
     ];
-    if state.compact_revision.0 >= 0 {
+    if outline.compact_revision.0 >= 0 {
         meta.extend(
             ["scheduledCompactRev", "finishedCompactRev"]
-                .map(|name| (name, revision_key(state.compact_revision, 0).into())),
+                .map(|name| (name, revision_key(outline.compact_revision, 0).into())),
         );
     }
 
     // Without a remaining time, etcd gives a restored lease its whole TTL, as it does with its own snapshots.
-    let leases = state
+    let leases = outline
         .leases
         .iter()
         .map(|&(id, ttl)| (id.0.to_be_bytes().into(), StoredLease { id: id.0, ttl, remaining_ttl: 0 }.encode_to_vec()));
 
-    let auth = state.auth;
+    let auth = outline.auth;
     Ok(BTreeMap::from([
         ("alarm", Items::new()),
         (

@@ -49,6 +49,7 @@ impl TreePlan {
             Ok(())
         })?;
 
+        // An empty tree has one empty leaf.
         leaves.resize_with(leaves.len().max(1), Planned::default);
         let mut levels = vec![leaves];
         while let Some(children) = levels.last().filter(|level| level.len() > 1) {

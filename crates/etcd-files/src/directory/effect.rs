@@ -98,21 +98,29 @@ fn request_field(mut data: Bytes) -> Result<Option<u32>, prost::DecodeError> {
 /// database has the effect of every earlier entry.
 pub(super) type ChangesNothing<'a> = dyn Fn(u64, &dyn Fn(i64) -> bool) -> bool + 'a;
 
-/// Returns the index up to which a database has every entry's effect, and the index of the last entry that it may lack,
-/// or 0. The database records the index `recorded` and has the items `present`. `tail` is the WAL after that index.
+/// How much of the WAL a database reflects.
+pub(super) struct Coverage {
+    /// The index up to which it has every entry's effect.
+    pub(super) applied: u64,
+    /// The index of the last entry that it may lack, or 0.
+    pub(super) last_pending: u64,
+}
+
+/// Compares a database with `tail`, the WAL after the index that the database has `recorded`. The database has the items
+/// `present`.
 pub(super) fn compare(
     recorded: u64,
     present: &BTreeSet<Item>,
     tail: &[(u64, Effect)],
     commit: u64,
     changes_nothing: &ChangesNothing<'_>,
-) -> (u64, u64) {
+) -> Coverage {
     let committed = &tail[..tail.partition_point(|(index, _)| *index <= commit)];
-    let deleted = |(_, effect): &(u64, Effect)| if let Effect::Deletes(item) = effect { Some(*item) } else { None };
-    let deleted: BTreeSet<_> = committed.iter().filter_map(deleted).collect();
+    let deletion = |(_, effect): &(u64, Effect)| if let Effect::Deletes(item) = effect { Some(*item) } else { None };
+    let deleted: BTreeSet<_> = committed.iter().filter_map(deletion).collect();
 
     let mut applied = recorded;
-    let mut existing = present.clone();
+    let mut existing_at_index = present.clone();
     for &(index, effect) in committed {
         if index != applied + 1 {
             break;
@@ -120,14 +128,14 @@ pub(super) fn compare(
         let is_reflected = match effect {
             Effect::None => true,
             Effect::Creates(item) => {
-                existing.insert(item);
+                existing_at_index.insert(item);
                 present.contains(&item) || deleted.contains(&item)
             }
             Effect::Deletes(item) => {
-                existing.remove(&item);
+                existing_at_index.remove(&item);
                 !present.contains(&item)
             }
-            Effect::Unknown => changes_nothing(index, &|lease| existing.contains(&Item::Lease(lease))),
+            Effect::Unknown => changes_nothing(index, &|lease| existing_at_index.contains(&Item::Lease(lease))),
         };
         if !is_reflected {
             break;
@@ -136,9 +144,9 @@ pub(super) fn compare(
     }
 
     // The entries before the tail were purged, so they are in a snapshot that the database is behind.
-    let purged = tail.first().map(|(index, _)| index - 1);
+    let last_purged = tail.first().map(|(index, _)| index - 1);
     let pending = tail.iter().filter(|(_, effect)| *effect != Effect::None).map(|(index, _)| *index);
-    (applied, pending.chain(purged).filter(|index| *index > applied).max().unwrap_or(0))
+    Coverage { applied, last_pending: pending.chain(last_purged).filter(|index| *index > applied).max().unwrap_or(0) }
 }
 
 #[cfg(test)]
@@ -148,16 +156,20 @@ mod tests {
 
     const LEASE: Item = Item::Lease(7);
 
+    fn indexes(coverage: Coverage) -> (u64, u64) {
+        (coverage.applied, coverage.last_pending)
+    }
+
     fn after_ten(present: &[Item], effects: &[Effect], commit: u64) -> (u64, u64) {
         let tail: Vec<_> = (11..).zip(effects.iter().copied()).collect();
-        compare(10, &present.iter().copied().collect(), &tail, commit, &|_, _| false)
+        indexes(compare(10, &present.iter().copied().collect(), &tail, commit, &|_, _| false))
     }
 
     #[test]
     fn a_request_is_evaluated_with_the_leases_of_its_time() {
         let puts_with_lease = |effects: &[Effect]| {
             let tail: Vec<_> = (11..).zip(effects.iter().copied()).collect();
-            compare(10, &BTreeSet::new(), &tail, 13, &|_, has_lease| !has_lease(7))
+            indexes(compare(10, &BTreeSet::new(), &tail, 13, &|_, has_lease| !has_lease(7)))
         };
         assert_eq!(puts_with_lease(&[Creates(LEASE), Deletes(LEASE), Unknown]), (13, 0));
         assert_eq!(puts_with_lease(&[Creates(LEASE), Unknown, Deletes(LEASE)]), (11, 13));
@@ -177,6 +189,6 @@ mod tests {
         assert_eq!(after_ten(&[], &[Effect::None, Unknown, Effect::None], 13), (11, 12));
         // The WAL's commit index is not synced, so an entry beyond it may have been acknowledged.
         assert_eq!(after_ten(&[], &[Unknown], 10), (10, 11));
-        assert_eq!(compare(10, &BTreeSet::new(), &[(50, Effect::None)], 50, &|_, _| true), (10, 49));
+        assert_eq!(indexes(compare(10, &BTreeSet::new(), &[(50, Effect::None)], 50, &|_, _| true)), (10, 49));
     }
 }

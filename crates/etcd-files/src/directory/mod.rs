@@ -10,7 +10,7 @@ use crate::bolt::{BoltFile, damaged};
 use crate::database::EtcdFile;
 use crate::error::{Error, Result};
 use crate::schema::StoredLease;
-use effect::Item;
+use effect::{Coverage, Item};
 use netsy_api::etcdserverpb::{AlarmMember, AlarmType};
 use netsy_api::ids::UnixMillis;
 use netsy_bucket::control::import::{Digests, DirectorySummary, EtcdMember, KeysDigest, Span};
@@ -150,6 +150,7 @@ fn lock(paths: &EtcdPaths) -> io::Result<File> {
     }
 }
 
+/// Returns the summary and the voting members.
 fn describe(
     paths: &EtcdPaths,
     bolt: &BoltFile<File>,
@@ -180,15 +181,15 @@ fn describe(
         Ok(())
     })?;
 
-    // Most directories have no such request, and their keys need not be read.
+    // Read only for a request whose effect is unknown. Most directories have none.
     let database: OnceCell<io::Result<Database>> = OnceCell::new();
-    let (applied, last_pending) =
-        effect::compare(recorded, &present, &wal.tail, wal.state.commit, &|index, has_lease| {
-            wal.requests.get(&index).is_some_and(|request| {
-                let read = database.get_or_init(|| Database::read(bolt));
-                read.as_ref().is_ok_and(|read| read.is_unchanged_by(request.clone(), has_lease))
-            })
-        });
+    let changes_nothing = |index: u64, has_lease: &dyn Fn(i64) -> bool| {
+        let Some(request) = wal.requests.get(&index) else { return false };
+        let database = database.get_or_init(|| Database::read(bolt));
+        database.as_ref().is_ok_and(|database| database.is_unchanged_by(request.clone(), has_lease))
+    };
+    let Coverage { applied, last_pending } =
+        effect::compare(recorded, &present, &wal.tail, wal.state.commit, &changes_nothing);
     database.into_inner().transpose()?;
 
     let summary = DirectorySummary {

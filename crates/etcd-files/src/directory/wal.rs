@@ -23,6 +23,8 @@ const SNAPSHOT: i64 = 5;
 const NORMAL_ENTRY: i32 = 0;
 const CONF_CHANGE_ENTRY: i32 = 1;
 const LENGTH_BYTES: u64 = 8;
+/// The low seven bytes. The eighth describes the padding.
+const LENGTH_MASK: u64 = (1 << 56) - 1;
 /// A write that a crash interrupted leaves whole sectors of zeros.
 const SECTOR_BYTES: u64 = 512;
 /// Further requests are not kept, and so count as writes.
@@ -107,7 +109,7 @@ impl Wal {
             let mut header = [0; LENGTH_BYTES as usize];
             file.read_exact(&mut header)?;
             let [.., padding] = header;
-            let length = u64::from_le_bytes(header) << 8 >> 8;
+            let length = u64::from_le_bytes(header) & LENGTH_MASK;
             let padding = u64::from(padding & 7);
             offset += LENGTH_BYTES;
             if header == [0; LENGTH_BYTES as usize] {
@@ -117,8 +119,9 @@ impl Wal {
             if length + padding > size - offset {
                 let mut rest = vec![];
                 file.read_to_end(&mut rest)?;
+                let lacks_only_padding = length <= size - offset;
                 // A crash or a full disk cut the write short, so it was never synced. etcd drops it too.
-                if is_last && (length <= size - offset || !self.begins_with_record(&rest)) {
+                if is_last && (lacks_only_padding || !self.begins_with_record(&rest)) {
                     break;
                 }
                 return Err(damaged(format!("the record at byte {offset} is longer than the file")));
@@ -128,7 +131,7 @@ impl Wal {
             file.read_exact(&mut bytes)?;
             let bytes = Bytes::from(bytes);
             match Record::decode(bytes.slice(..length as usize)).ok().filter(|record| self.check(record)) {
-                Some(record) => self.take(record, after).map_err(|e| damaged(format!("at byte {offset}: {e}")))?,
+                Some(record) => self.apply(record, after).map_err(|e| damaged(format!("at byte {offset}: {e}")))?,
                 // It was never synced, so never acknowledged.
                 None if is_last && is_torn(&bytes, offset) => break,
                 None => return Err(damaged(format!("the record at byte {offset} does not match its checksum"))),
@@ -167,36 +170,38 @@ impl Wal {
         self.crc == record.crc
     }
 
-    fn take(&mut self, record: Record, after: u64) -> Result<(), prost::DecodeError> {
+    fn apply(&mut self, record: Record, after: u64) -> Result<(), prost::DecodeError> {
         match record.kind {
             METADATA => self.metadata = Metadata::decode(record.data)?,
             HARD_STATE => self.state = HardState::decode(record.data)?,
             SNAPSHOT => self.snapshot_index = self.snapshot_index.max(SnapshotMark::decode(record.data)?.index),
-            ENTRY => {
-                let Entry { kind, index, data } = Entry::decode(record.data)?;
-
-                // A new leader's entry replaces the uncommitted ones from its index on.
-                self.tail.truncate(self.tail.partition_point(|(earlier, _)| *earlier < index));
-                drop(self.requests.split_off(&index));
-                self.last_index = index;
-
-                let change = (kind == CONF_CHANGE_ENTRY).then(|| ConfChange::decode(data.clone())).transpose()?;
-                if index > after {
-                    let effect = match &change {
-                        Some(change) => change.effect(),
-                        None if kind == NORMAL_ENTRY => Effect::of_request(data.clone()),
-                        None => Effect::Unknown,
-                    };
-                    if kind == NORMAL_ENTRY && effect == Effect::Unknown && self.request_bytes < REQUEST_BYTES_MAX {
-                        self.request_bytes += data.len();
-                        self.requests.insert(index, data);
-                    }
-                    self.tail.push((index, effect));
-                }
-                self.conf_changes.extend(change);
-            }
+            ENTRY => self.append(Entry::decode(record.data)?, after)?,
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Keeps the entry's effect only if its index is above `after`.
+    fn append(&mut self, Entry { kind, index, data }: Entry, after: u64) -> Result<(), prost::DecodeError> {
+        // A new leader's entry replaces the uncommitted ones from its index on.
+        self.tail.truncate(self.tail.partition_point(|(earlier, _)| *earlier < index));
+        drop(self.requests.split_off(&index));
+        self.last_index = index;
+
+        let change = (kind == CONF_CHANGE_ENTRY).then(|| ConfChange::decode(data.clone())).transpose()?;
+        if index > after {
+            let effect = match &change {
+                Some(change) => change.effect(),
+                None if kind == NORMAL_ENTRY => Effect::of_request(data.clone()),
+                None => Effect::Unknown,
+            };
+            if kind == NORMAL_ENTRY && effect == Effect::Unknown && self.request_bytes < REQUEST_BYTES_MAX {
+                self.request_bytes += data.len();
+                self.requests.insert(index, data);
+            }
+            self.tail.push((index, effect));
+        }
+        self.conf_changes.extend(change);
         Ok(())
     }
 }
