@@ -52,8 +52,8 @@ pub async fn diff(timeline: &Timeline, from: Point, to: Point, prefix: &[u8]) ->
 /// The values of some versions, in an unnamed temporary file.
 pub struct Values {
     file: File,
-    /// Offset and length.
-    places: HashMap<Position, Option<(u64, usize)>>,
+    /// The offset and length of each value in the file. `None` until the value is read.
+    extents: HashMap<Position, Option<(u64, usize)>>,
 }
 
 impl Values {
@@ -70,16 +70,16 @@ impl Values {
         positions: impl Iterator<Item = Position>,
         produce: impl AsyncFnOnce(Output) -> Result<Moment>,
     ) -> Result<Self> {
-        let mut places: HashMap<_, _> = positions.map(|position| (position, None)).collect();
+        let mut extents: HashMap<_, _> = positions.map(|position| (position, None)).collect();
         let mut file = TemporaryFile::new().map_err(in_temporary)?;
-        if !places.is_empty() {
+        if !extents.is_empty() {
             timeline.progress.begin("reading values");
             let consume = async |batch: Batch| {
                 for row in batch.into_rows() {
-                    if let (Some(place @ None), Mutation::Put { value, .. }) =
-                        (places.get_mut(&row.position), &row.mutation)
+                    if let (Some(extent @ None), Mutation::Put { value, .. }) =
+                        (extents.get_mut(&row.position), &row.mutation)
                     {
-                        *place = Some((file.append(value).map_err(in_temporary)?, value.len()));
+                        *extent = Some((file.append(value).map_err(in_temporary)?, value.len()));
                     }
                 }
                 Ok(())
@@ -87,19 +87,19 @@ impl Values {
             scan(&timeline.progress, produce, consume).await?;
         }
 
-        if places.values().any(Option::is_none) {
+        if extents.values().any(Option::is_none) {
             return Err(Error::unusable(timeline.name(), "it changed while it was read: try again"));
         }
-        Ok(Self { file: file.finish().map_err(in_temporary)?, places })
+        Ok(Self { file: file.finish().map_err(in_temporary)?, extents })
     }
 
-    pub fn in_file(file: File, places: HashMap<Position, Option<(u64, usize)>>) -> Self {
-        Self { file, places }
+    pub fn in_file(file: File, extents: HashMap<Position, Option<(u64, usize)>>) -> Self {
+        Self { file, extents }
     }
 
     /// The size of a value in bytes; 0 for a version that was not fetched.
     pub fn size(&self, version: &Version) -> usize {
-        self.places.get(&version.position).copied().flatten().map_or(0, |(_, length)| length)
+        self.extents.get(&version.position).copied().flatten().map_or(0, |(_, length)| length)
     }
 
     /// Fails for a version that was not fetched.
@@ -108,7 +108,7 @@ impl Values {
     }
 
     pub fn at(&self, position: Position) -> io::Result<Vec<u8>> {
-        let (offset, length) = self.places.get(&position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;
+        let (offset, length) = self.extents.get(&position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;
         let mut value = vec![0; length];
         self.file.read_exact_at(&mut value, offset).map(|()| value)
     }

@@ -29,15 +29,16 @@ pub async fn scan_changes(
 ) -> Result<Vec<Range>> {
     timeline.progress.begin("reading history");
 
-    let mut visited = Position(0);
+    // A scan that starts again repeats rows, which must not be visited twice.
+    let mut last_visited = Position(0);
     let mut causes = ChangeCauses::default();
     let consume = async |batch: Batch| -> Result<()> {
         let rows = causes.rows_of(batch);
         causes.each_change(&rows, |key, row, cause| {
-            if row.position <= visited {
+            if row.position <= last_visited {
                 return Ok(());
             }
-            visited = row.position;
+            last_visited = row.position;
             visit(key, row, cause)
         })?;
         Ok(())
@@ -45,9 +46,10 @@ pub async fn scan_changes(
     let stretches =
         scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
 
-    match stretches.last().map(|(_, last)| &last.gap) {
-        Some(None) => Ok(stretches.iter().map(|(_, stretch)| stretch.range).collect()),
-        gap => Err(timeline.unavailable(Point::Latest, gap.cloned().flatten()).await),
+    match stretches.last() {
+        Some((_, last)) if last.gap.is_none() => Ok(stretches.iter().map(|(_, stretch)| stretch.range).collect()),
+        Some((_, last)) => Err(timeline.unavailable(Point::Latest, last.gap.clone()).await),
+        None => Err(timeline.unavailable(Point::Latest, None).await),
     }
 }
 

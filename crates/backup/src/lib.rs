@@ -52,5 +52,5 @@ pub use restore::{Prepared, Restored, Target};
 pub use retention::Retention;
 pub use source::{DataDirectory, KnownCluster, RestoreSource};
 pub use state::{State, Version};
-pub use timeline::{Search, Timeline};
+pub use timeline::{Interval, Search, Timeline};
 pub use verify::{Verified, verify};

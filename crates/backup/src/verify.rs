@@ -37,14 +37,15 @@ pub async fn verify(timeline: &Timeline) -> Result<Verified> {
         return Err(Error::unusable(timeline.name(), reason));
     }
 
+    // The replay began at an older base, so it has not shown that the newest snapshot agrees with the log.
     if let Some((start, last)) = latest
         && timeline.catalog().await?.bases.last().is_some_and(|newest| start_of(newest).seq > *start)
     {
         timeline.progress.begin("loading the newest snapshot");
         let point = Point::Revision(last.range.last.revision);
-        let (_, found) = load(timeline, async |output| timeline.scan(point, &output).await).await?;
-        if found != keys {
-            let reason = format!("at {point}, its newest snapshot gives {found} keys and its log {keys}");
+        let (_, snapshot_keys) = load(timeline, async |output| timeline.scan(point, &output).await).await?;
+        if snapshot_keys != keys {
+            let reason = format!("at {point}, its newest snapshot gives {snapshot_keys} keys and its log {keys}");
             return Err(Error::unusable(timeline.name(), reason));
         }
     }
@@ -75,6 +76,7 @@ async fn check_parts(timeline: &Timeline) -> Result<()> {
         let mut unread = SnapshotManifest::clone(&snapshot);
         unread.parts.retain(|part| seen.insert(part.key.clone()));
 
+        // If a load ends early, the next one continues with the parts that are left.
         while !unread.parts.is_empty() {
             let mut parts = load_snapshot(timeline.log.bucket().clone(), &unread);
             let mut read = 0;
@@ -103,9 +105,9 @@ async fn check_parts(timeline: &Timeline) -> Result<()> {
 /// The chunks that should be there and are not.
 async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result<Vec<ReadError>> {
     if let Some(backup) = &timeline.backup {
-        let lacks = |&(after, last): &(ChunkSeq, ChunkSeq)| {
-            let found = stretches.iter().find(|(start, stretch)| (*start..=stretch.log.seq).contains(&after));
-            match found {
+        let gap_in = |&(after, last): &(ChunkSeq, ChunkSeq)| {
+            let replayed = stretches.iter().find(|(start, stretch)| (*start..=stretch.log.seq).contains(&after));
+            match replayed {
                 Some((_, stretch)) if stretch.log.seq < last => stretch.gap.clone(),
                 Some(_) => None,
                 None if timeline.lacks_earlier_key() => None,
@@ -115,7 +117,7 @@ async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result
                 }),
             }
         };
-        return Ok(backup.stretches.iter().filter_map(lacks).collect());
+        return Ok(backup.stretches.iter().filter_map(gap_in).collect());
     }
 
     let catalog = timeline.catalog().await?;

@@ -242,23 +242,23 @@ fn data_key(source: &SourceFacts, target: &TargetFacts, flags: &Flags) -> Result
         return if is_plaintext_intended { Ok(DataKey::Absent) } else { Err(Refusal::Plaintext) };
     }
 
-    let (wrapped_by, stored) = match &source.encryption {
+    let (wrapped_by, source_key) = match &source.encryption {
         _ if flags.drop_others => return Ok(DataKey::New),
         Encryption::Plaintext => return Ok(DataKey::New),
         Encryption::ByUnknownKeys => return Err(Refusal::KeysUnknown),
         Encryption::By(wrapped_by) => (wrapped_by.iter().map(String::as_str).collect(), None),
-        Encryption::ByDataKey(stored) => (stored.wrapped_by(), Some(stored)),
+        Encryption::ByDataKey(source_key) => (source_key.wrapped_by(), Some(source_key)),
     };
-    let is_configured = |name: &str| configured.iter().any(|own| own == name);
+    let is_configured = |name: &str| configured.iter().any(|key| key == name);
     let left_out: Vec<_> = wrapped_by.iter().copied().filter(|name| !is_configured(name)).map(str::to_owned).collect();
     if left_out.is_empty() {
         return Ok(DataKey::New);
     }
 
     // Sharing the data key with a further wrapping key would open the source to its holder.
-    let adds_no_key = configured.iter().all(|own| wrapped_by.contains(&own.as_str()));
-    match stored {
-        Some(stored) if adds_no_key => Ok(DataKey::OfSource(stored.clone())),
+    let adds_no_key = configured.iter().all(|key| wrapped_by.contains(&key.as_str()));
+    match source_key {
+        Some(source_key) if adds_no_key => Ok(DataKey::OfSource(source_key.clone())),
         _ => Err(Refusal::KeysLeftOut { names: left_out }),
     }
 }

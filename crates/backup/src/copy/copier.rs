@@ -199,17 +199,17 @@ impl<'a> Copier<'a> {
 
             // After a rotation during this run.
             if let Some(id) = key_id_of(&bytes)
-                && let mut copied = data_keys.lock().await
-                && !copied.contains(&id)
+                && let mut copied_data_keys = data_keys.lock().await
+                && !copied_data_keys.contains(&id)
             {
                 manage::merge(&KeyObject::read(&**source, id).await?.0, &**target).await?;
-                copied.insert(id);
+                copied_data_keys.insert(id);
             }
-            create_resolved(&**target, &key, bytes.clone(), &|found| found == bytes).await?;
+            create_resolved(&**target, &key, bytes.clone(), &|stored| stored == bytes).await?;
             Ok::<_, Error>((key, bytes.len()))
         };
-        let mut copies = stream::iter(keys).map(copy).buffer_unordered(parallel);
-        while let Some((key, bytes)) = copies.try_next().await? {
+        let mut in_flight = stream::iter(keys).map(copy).buffer_unordered(parallel);
+        while let Some((key, bytes)) = in_flight.try_next().await? {
             self.present.insert(key, bytes as u64);
             self.source.progress.add(bytes);
             self.objects += 1;

@@ -74,12 +74,12 @@ pub async fn follow(
         is_unused: Cell::new(false),
         read_back_at: Cell::new(None),
     };
-    let mut last: Option<Mutex<Head>> = None;
+    let mut last_head: Option<Mutex<Head>> = None;
     loop {
-        let caught_up = follower.catch_up(last.as_mut().map(Mutex::get_mut), retention, progress).await;
+        let caught_up = follower.catch_up(last_head.as_mut().map(Mutex::get_mut), retention, progress).await;
         let ended = match caught_up {
             Ok(head) => {
-                let head = &*last.insert(Mutex::new(head));
+                let head = &*last_head.insert(Mutex::new(head));
                 tokio::select! {
                     ended = follower.pass_repeatedly(head) => ended,
                     () = follower.upkeep_repeatedly(head) => Ok(()),
@@ -88,9 +88,10 @@ pub async fn follow(
             Err(error) => Err(error),
         };
 
+        let is_first_run = last_head.is_none();
         match ended {
             Err(Error::Read(ReadError::Store(error))) if error.is_retryable() => report(Followed::Failed(error.into())),
-            Err(error) if last.is_none() => return Err(error),
+            Err(error) if is_first_run => return Err(error),
             Err(Error::Left { name, departure }) if departure.is_certain => {
                 return Err(Error::Left { name, departure });
             }
@@ -100,6 +101,12 @@ pub async fn follow(
 
         sleep(PASS_INTERVAL).await;
     }
+}
+
+/// The outcome of a pass or of upkeep.
+enum Next {
+    Continue,
+    FullRun,
 }
 
 struct Follower<'a> {
@@ -175,29 +182,29 @@ impl Follower<'_> {
             let as_of = Instant::now();
             let mut head = head.lock().await;
             match self.pass(&mut head).await {
-                Ok(true) => self.report_synced(&head, as_of),
-                Ok(false) => return Ok(()),
+                Ok(Next::Continue) => self.report_synced(&head, as_of),
+                Ok(Next::FullRun) => return Ok(()),
                 Err(error @ Error::Read(ReadError::Store(_))) => (self.report)(Followed::Failed(error)),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Returns false if the source's log does not continue the backup's, or its cluster has left it.
-    async fn pass(&self, head: &mut Head) -> Result<bool> {
+    /// A full run is needed if the source's log does not continue the backup's, or its cluster has left it.
+    async fn pass(&self, head: &mut Head) -> Result<Next> {
         if head.is_gone().await? {
             return Err(self.unrestorable("its cluster.json was deleted"));
         }
         let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
         if source.moved_to().is_some() {
-            return Ok(false);
+            return Ok(Next::FullRun);
         }
-        let replication = head.replication;
+        let saved_replication = head.details.replication;
         head.adopt_identity(&source)?;
-        let Some(saved) = head.state.clone() else { return Ok(false) };
+        let Some(saved) = head.state.clone() else { return Ok(Next::FullRun) };
         let mut copier = Copier::new(&source, head.target().clone());
-        let (mut state, end) = loop {
-            let Some(objects) = objects_after(&source, saved.end.seq).await? else { return Ok(false) };
+        let (mut state, last_appended) = loop {
+            let Some(objects) = objects_after(&source, saved.end.seq).await? else { return Ok(Next::FullRun) };
             let mut state = saved.clone();
             match copier.append(&mut state, objects).await {
                 // Merged into a segment since the listing.
@@ -206,24 +213,24 @@ impl Follower<'_> {
             }
         };
         if source.claims.reach.is_some_and(|reach| state.end.last_index < reach.last_index) {
-            return Ok(false);
+            return Ok(Next::FullRun);
         }
-        vouch(&mut state, &source, end.unwrap_or_default());
-        self.is_unused.set(source.unused_since(end.unwrap_or_default()).is_some());
+        vouch(&mut state, &source, last_appended.unwrap_or_default());
+        self.is_unused.set(source.unused_since(last_appended.unwrap_or_default()).is_some());
 
-        let has_changed = state.end != saved.end || head.replication != replication;
+        let has_changed = state.end != saved.end || head.details.replication != saved_replication;
         if has_changed || state.taken_at.0.saturating_sub(saved.taken_at.0) >= IDLE_SAVE_INTERVAL_MS {
             head.save(Some(state)).await?;
         }
-        Ok(true)
+        Ok(Next::Continue)
     }
 
     /// Returns when the backup has lost objects, which a full run copies again, or when one is due to read back a share.
     async fn upkeep_repeatedly(&self, head: &Mutex<Head>) {
         loop {
             match self.upkeep(head).await {
-                Ok(true) => {}
-                Ok(false) => {
+                Ok(Next::Continue) => {}
+                Ok(Next::FullRun) => {
                     (self.report)(Followed::Failed(self.unrestorable("it has lost objects")));
                     return;
                 }
@@ -236,7 +243,8 @@ impl Follower<'_> {
         }
     }
 
-    async fn upkeep(&self, head: &Mutex<Head>) -> Result<bool> {
+    /// A full run is needed if the backup has lost objects of its latest state.
+    async fn upkeep(&self, head: &Mutex<Head>) -> Result<Next> {
         let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
         let backup = {
             let mut head = head.lock().await;
@@ -247,7 +255,7 @@ impl Follower<'_> {
         let mut copier = Copier::listing(&source, backup.log.bucket().clone()).await?;
         self.check_keys().await?;
         if !copier.has_latest_state(&backup).await? {
-            return Ok(false);
+            return Ok(Next::FullRun);
         }
 
         // A full target fails the merge, and needs the expiry all the more.
@@ -259,7 +267,7 @@ impl Follower<'_> {
         if copier.repaired {
             (self.report)(Followed::Failed(Error::unusable(self.target.describe(), Copied::REPAIRED_WARNING)));
         }
-        Ok(true)
+        Ok(Next::Continue)
     }
 
     /// The passes read back with keys in memory, which a restore will not have.

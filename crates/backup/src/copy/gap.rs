@@ -37,6 +37,7 @@ pub(super) async fn fill(copier: &mut Copier<'_>, head: &mut Head) -> Result<Opt
         return Ok(None);
     }
 
+    // Extends the stretch in which the source's log ends, if that stretch stops short of it.
     let backup = head.timeline(&source.progress);
     if let Some((_, last)) = state.stretches.iter_mut().rfind(|(after, _)| *after <= source_end)
         && *last < source_end

@@ -9,11 +9,9 @@ use netsy_api::ids::{ChunkSeq, ClusterIdentity, Nonce};
 use netsy_bucket::control::placeholder::{
     BackupDetails, BackupState, BackupUpkeep, ClusterObject, Contents, Placeholder,
 };
-use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::{KeyedBucket, lacks_key};
 use netsy_bucket::log::ObjectLog;
 use netsy_bucket::read::ReadError;
-use netsy_objects::layout::KeyId;
 use netsy_objects::retry::retried;
 use netsy_objects::{Version, layout};
 use netsy_runtime::progress::Progress;
@@ -23,10 +21,8 @@ pub(super) struct Head {
     origin: Option<String>,
     /// The source's first seal, as [`Head::claim`] found it.
     pub(super) source_seal: Option<ChunkSeq>,
-    cluster_uid: Option<ClusterIdentity>,
-    pub(super) replication: Option<Replication>,
-    location: Option<String>,
-    data_key: Option<KeyId>,
+    /// What the backup records about its source. A save takes `retention_ms` from `retention` instead.
+    pub(super) details: BackupDetails,
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
     pub(super) state: Option<BackupState>,
@@ -47,53 +43,35 @@ impl Head {
         let (source_seal, checksum) = first_seal(source).await?.unzip();
         let origin = checksum.map(hex);
 
-        let Some((ClusterObject::Placeholder(found), version)) = ClusterObject::read(&*target).await? else {
+        let Some((ClusterObject::Placeholder(placeholder), version)) = ClusterObject::read(&*target).await? else {
             check_empty(&*target).await?;
             let log = ObjectLog::new(target, source.cluster_id());
-            let cluster_uid = source.cluster_uid();
-            let replication = source.claims.replication;
-            let location = source.claims.location.clone();
             // The copy of a backup must not drop points that the original keeps.
             let retention = retention.or(source.claims.retention).unwrap_or(Retention::INITIAL);
-            let mut head = Self {
-                log,
-                origin,
-                source_seal,
-                cluster_uid,
-                replication,
-                location,
+            let details = BackupDetails {
+                cluster_uid: source.cluster_uid(),
+                retention_ms: retention.millis(),
+                replication: source.claims.replication,
+                location: source.claims.location.clone(),
                 data_key: source.claims.data_key,
-                retention,
-                state: None,
-                upkeep: BackupUpkeep::default(),
-                version: None,
             };
+            let upkeep = BackupUpkeep::default();
+            let mut head = Self { log, origin, source_seal, details, retention, state: None, upkeep, version: None };
             head.save(None).await?;
             return Ok(head);
         };
 
-        let BackupDetails { cluster_uid, retention_ms, replication, location, data_key } = found.details();
-        let Contents::Backup { origin: known, state } = found.holds else {
-            return Err(Error::unusable(target.describe(), found.refusal()));
+        let details = placeholder.details();
+        let Contents::Backup { origin: saved_origin, state } = placeholder.holds else {
+            return Err(Error::unusable(target.describe(), placeholder.refusal()));
         };
-        let has_other_origin = known.is_some() && origin.is_some() && known != origin;
+        let has_other_origin = saved_origin.is_some() && origin.is_some() && saved_origin != origin;
 
-        let log = ObjectLog::new(target, &found.cluster_id);
-        let retention = Retention::from_millis(retention_ms);
-        let origin = known.or(origin);
-        let mut head = Self {
-            log,
-            origin,
-            source_seal,
-            cluster_uid,
-            replication,
-            location,
-            data_key,
-            retention,
-            state,
-            upkeep: found.upkeep,
-            version: Some(version),
-        };
+        let log = ObjectLog::new(target, &placeholder.cluster_id);
+        let retention = Retention::from_millis(details.retention_ms);
+        let origin = saved_origin.or(origin);
+        let upkeep = placeholder.upkeep;
+        let mut head = Self { log, origin, source_seal, details, retention, state, upkeep, version: Some(version) };
         if has_other_origin {
             return Err(head.other_history(source));
         }
@@ -104,14 +82,14 @@ impl Head {
     /// Fails for another cluster. The next save records the source's identity, if the backup predates it, and the
     /// source's replication settings, location and data key.
     pub(super) fn adopt_identity(&mut self, source: &Timeline) -> Result<()> {
-        let differs = self.cluster_uid.zip(source.cluster_uid()).is_some_and(|(own, other)| own != other);
+        let differs = self.details.cluster_uid.zip(source.cluster_uid()).is_some_and(|(own, other)| own != other);
         if differs || self.log.cluster_id() != source.cluster_id() {
             return Err(self.other_history(source));
         }
-        self.cluster_uid = self.cluster_uid.or(source.cluster_uid());
-        self.replication = source.claims.replication.or(self.replication);
-        self.location = source.claims.location.clone().or(self.location.take());
-        self.data_key = source.claims.data_key;
+        self.details.cluster_uid = self.details.cluster_uid.or(source.cluster_uid());
+        self.details.replication = source.claims.replication.or(self.details.replication);
+        self.details.location = source.claims.location.clone().or(self.details.location.take());
+        self.details.data_key = source.claims.data_key;
         Ok(())
     }
 
@@ -137,7 +115,7 @@ impl Head {
         let reason = format!(
             "it is a backup of another cluster or history ({}) than that in {} ({}): correct --to or the source, or use a \
              new prefix, also after a restore",
-            named(self.log.cluster_id(), self.cluster_uid),
+            named(self.log.cluster_id(), self.details.cluster_uid),
             source.name(),
             named(source.cluster_id(), source.cluster_uid()),
         );
@@ -175,13 +153,7 @@ impl Head {
     /// Fails if another command has written the placeholder since this one read it.
     pub(super) async fn save(&mut self, state: Option<BackupState>) -> Result<()> {
         let holds = Contents::Backup { origin: self.origin.clone(), state: state.clone() };
-        let details = BackupDetails {
-            cluster_uid: self.cluster_uid,
-            retention_ms: self.retention.millis(),
-            replication: self.replication,
-            location: self.location.clone(),
-            data_key: self.data_key,
-        };
+        let details = BackupDetails { retention_ms: self.retention.millis(), ..self.details.clone() };
         let mut placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
         placeholder.upkeep = self.upkeep.clone();
         let written = ClusterObject::Placeholder(placeholder).swap(&**self.target(), self.version.as_ref()).await?;

@@ -153,7 +153,7 @@ async fn catch_up<'a>(
     loop {
         match run.repair(&backup, verification).await {
             Err(Error::Read(error)) => run.copier.recover_from(error).await?,
-            done => break done?,
+            result => break result?,
         }
     }
     run.done.copied.repaired = run.head.state.is_some() && !run.copier.has_latest_state(&backup).await?;
@@ -166,7 +166,7 @@ async fn catch_up<'a>(
     let state = loop {
         match run.extend().await {
             Err(Error::Read(error)) => run.copier.recover_from(error).await?,
-            done => break done?,
+            result => break result?,
         }
     };
 
@@ -232,9 +232,9 @@ impl Run<'_, '_> {
             });
         };
 
-        let end = start_of(base);
-        let before_gap = previous.map(|previous| previous.end).filter(|previous| previous.seq < end.seq);
-        if before_gap.is_some_and(|previous| end.last_index < previous.last_index) {
+        let start = start_of(base);
+        let end_before_gap = previous.map(|previous| previous.end).filter(|end| end.seq < start.seq);
+        if end_before_gap.is_some_and(|end| start.last_index < end.last_index) {
             return Err(self.head.other_history(source));
         }
 
@@ -242,16 +242,16 @@ impl Run<'_, '_> {
             self.copier.copy_snapshot(snapshot).await?;
         }
 
-        self.done.copied.gap = before_gap.and_then(|previous| Gap::between(previous.revision, end.revision));
+        self.done.copied.gap = end_before_gap.and_then(|end| Gap::between(end.revision, start.revision));
         if has_plaintext && base.is_some() {
-            self.done.copied.plaintext_before = Some(end.revision);
+            self.done.copied.plaintext_before = Some(start.revision);
         } else {
             let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
-            self.done.copied.skipped_before = skips_points.then_some(end.revision);
+            self.done.copied.skipped_before = skips_points.then_some(start.revision);
         }
 
         let mut stretches = previous.map(|previous| previous.stretches.clone()).unwrap_or_default();
-        stretches.push((end.seq, end.seq));
-        Ok((BackupState { end, end_checksum: None, taken_at: UnixMillis(0), stretches, log_bytes: 0 }, plan))
+        stretches.push((start.seq, start.seq));
+        Ok((BackupState { end: start, end_checksum: None, taken_at: UnixMillis(0), stretches, log_bytes: 0 }, plan))
     }
 }

@@ -68,7 +68,7 @@ fn originals(source: &Catalog) -> BTreeMap<String, u64> {
 }
 
 /// `None` if the object is intact.
-async fn damage(bucket: &dyn Bucket, key: &str) -> Result<Option<ReadError>> {
+async fn find_damage(bucket: &dyn Bucket, key: &str) -> Result<Option<ReadError>> {
     match check_object(bucket, key).await {
         Err(error @ (ReadError::Bad { .. } | ReadError::Missing { .. })) => Ok(Some(error)),
         checked => Ok(checked.map(|()| None)?),
@@ -82,7 +82,7 @@ async fn damage(bucket: &dyn Bucket, key: &str) -> Result<Option<ReadError>> {
 pub(super) async fn copy_lost_objects(
     copier: &mut Copier<'_>,
     source: &Catalog,
-    own: &Catalog,
+    backup: &Catalog,
     state: &BackupState,
 ) -> Result<()> {
     if let Some(seal) = copier.copy_first_seal().await? {
@@ -90,23 +90,23 @@ pub(super) async fn copy_lost_objects(
         copier.repaired |= stretch_needs_seal;
     }
 
-    for base in own.bases.iter().filter(|base| source.bases.contains(base)) {
+    for base in backup.bases.iter().filter(|base| source.bases.contains(base)) {
         if !copier.has_parts(base) {
             copy_lost_snapshot(copier, base).await?;
         }
     }
 
     for &(after, last) in &state.stretches {
-        copy_lost_log(copier, source, own, after, last).await?;
+        copy_lost_log(copier, source, backup, after, last).await?;
         let Some(oldest) = source.bases.iter().find(|base| (after..=last).contains(&start_of(base).seq)) else {
             continue;
         };
-        let wanted = start_of(oldest).seq;
-        let restores_it = |base: &Base| {
+        let oldest_start = start_of(oldest).seq;
+        let restores_oldest = |base: &Base| {
             let start = start_of(base).seq;
-            start <= wanted && copier.has_parts(base) && own.plan(start).last >= wanted
+            start <= oldest_start && copier.has_parts(base) && backup.plan(start).last >= oldest_start
         };
-        if !own.bases.iter().any(restores_it) {
+        if !backup.bases.iter().any(restores_oldest) {
             copy_lost_snapshot(copier, oldest).await?;
         }
     }
@@ -125,24 +125,24 @@ async fn copy_lost_snapshot(copier: &mut Copier<'_>, base: &Base) -> Result<()> 
 async fn copy_lost_log(
     copier: &mut Copier<'_>,
     source: &Catalog,
-    own: &Catalog,
+    backup: &Catalog,
     after: ChunkSeq,
     last: ChunkSeq,
 ) -> Result<()> {
-    let mut reached = own.plan(after).last;
+    let mut reached = backup.plan(after).last;
     if reached >= last {
         return Ok(());
     }
 
-    let offered: BTreeMap<_, _> = usable_log(source).map(|object| (last_chunk(&object), object)).collect();
-    for (&end, object) in offered.range(..=last) {
+    let originals_by_end: BTreeMap<_, _> = usable_log(source).map(|object| (last_chunk(&object), object)).collect();
+    for (&end, object) in originals_by_end.range(..=last) {
         if end <= reached {
             continue;
         }
         let first = if let Source::Segment(segment) = object { segment.first } else { end };
-        reached = own.plan(reached.max(ChunkSeq(first.0.saturating_sub(1)))).last;
+        reached = backup.plan(reached.max(ChunkSeq(first.0.saturating_sub(1)))).last;
 
-        // Stretches may overlap, and `own` does not list what this run has copied.
+        // Stretches may overlap, and `backup` does not list what this run has copied.
         if reached < end && copier.size_of(&object.key()).is_none() {
             copier.source.progress.begin("repairing the log");
             check_object(&**copier.source.log.bucket(), &object.key()).await?;
@@ -161,11 +161,11 @@ impl Run<'_, '_> {
         }
         let source = self.copier.source;
 
-        let theirs = source.catalog().await?;
-        let own = backup.catalog().await?;
-        let originals = originals(&theirs);
-        let log = own.objects().into_iter().map(|object| (object.key(), object.bytes()));
-        let mut sizes: BTreeMap<_, _> = log.chain(part_sizes(&own)).collect();
+        let source_catalog = source.catalog().await?;
+        let backup_catalog = backup.catalog().await?;
+        let originals = originals(&source_catalog);
+        let log = backup_catalog.objects().into_iter().map(|object| (object.key(), object.bytes()));
+        let mut sizes: BTreeMap<_, _> = log.chain(part_sizes(&backup_catalog)).collect();
         sizes.retain(|key, _| self.copier.size_of(key).is_some());
 
         let share = match verification {
@@ -177,24 +177,24 @@ impl Run<'_, '_> {
         keys.extend(share.iter().copied().cloned());
 
         source.progress.begin("checking the backup");
-        let check = |key: String| async move { (damage(&**backup.log.bucket(), &key).await, key) };
+        let check = |key: String| async move { (find_damage(&**backup.log.bucket(), &key).await, key) };
         let mut checked = stream::iter(keys).map(check).buffered(objects_parallel());
         let mut damaged = vec![];
-        while let Some((found, key)) = checked.next().await {
+        while let Some((result, key)) = checked.next().await {
             // If the backup's copy is intact, it is the source's that differs.
-            damaged.extend(found?.map(|error| (key, error)));
+            damaged.extend(result?.map(|error| (key, error)));
         }
 
         // Only the same history has the same objects under the same keys.
-        let manifests = damaged_manifests(backup);
-        if !damaged.is_empty() || !manifests.is_empty() {
-            self.head.check_history(source, &theirs).await?;
+        let bad_manifests = damaged_manifests(backup);
+        if !damaged.is_empty() || !bad_manifests.is_empty() {
+            self.head.check_history(source, &source_catalog).await?;
         }
-        for key in manifests {
-            self.replace_manifest(backup, &theirs, key).await?;
+        for key in bad_manifests {
+            self.replace_manifest(backup, &source_catalog, key).await?;
         }
         for (key, error) in damaged {
-            if originals.contains_key(&key) && damage(&**source.log.bucket(), &key).await?.is_none() {
+            if originals.contains_key(&key) && find_damage(&**source.log.bucket(), &key).await?.is_none() {
                 self.copier.replace(key).await?;
                 self.done.replaced_objects += 1;
             } else {
@@ -217,8 +217,8 @@ impl Run<'_, '_> {
         sizes.iter().filter(is_suspect).map(|(key, _)| key.clone()).collect()
     }
 
-    async fn replace_manifest(&mut self, backup: &Timeline, theirs: &Catalog, key: String) -> Result<()> {
-        let mut offered = theirs.bases.iter().flatten();
+    async fn replace_manifest(&mut self, backup: &Timeline, source: &Catalog, key: String) -> Result<()> {
+        let mut offered = source.bases.iter().flatten();
         if offered.any(|snapshot| layout::snapshot_manifest(snapshot.last_index) == key) {
             self.copier.replace(key.clone()).await?;
             backup.forget_damage(&key);

@@ -33,6 +33,7 @@ pub(super) async fn expire_before_copy(
 ) -> Option<Moment> {
     let retention = {
         let head = head.lock().await;
+        // A backup has no points until its first run has finished.
         head.state.as_ref()?;
         retention.unwrap_or(head.retention)
     };
@@ -74,21 +75,22 @@ pub(super) async fn expire(
 
     let objects = list_with_placeholder(&backup).await?;
     let bases = || catalog.bases.iter().flatten();
-    let candidates: Vec<_> = bases().filter(|base| leads_on(base, &catalog, state)).map(|base| dated(base)).collect();
+    let candidates: Vec<_> =
+        bases().filter(|base| reaches_end(base, &catalog, state)).map(|base| dated(base)).collect();
     // A backup whose source no longer advances keeps its points.
     let source_time = state.taken_at.max(source.vouches_until(source_end).unwrap_or(UnixMillis(0)));
     let measured = head.lock().await.upkeep.ages.clone();
     let witnesses = Witnesses { now: source_time.min(now()), store: &StoreAges::of(&objects), measured: &measured };
-    let start = history_start(&candidates, retention_ms, witnesses);
-    let Some(first) = bases().find(|base| Some(base.last_index) == start) else { return Ok(None) };
+    let start_index = history_start(&candidates, retention_ms, witnesses);
+    let Some(first) = bases().find(|base| Some(base.last_index) == start_index) else { return Ok(None) };
 
     let seal = first_seal(&backup).await?.map(|(seq, _)| layout::chunk(seq));
     let is_covered = |object: &Source| last_chunk(object) <= first.seq && Some(object.key()) != seal;
-    let log = catalog.objects().into_iter().filter(is_covered).map(|object| object.key()).collect();
+    let covered_log = catalog.objects().into_iter().filter(is_covered).map(|object| object.key()).collect();
     let (manifests, parts) = unused_snapshot_objects(objects, &catalog, first);
-    let unused = [manifests, parts, log];
-    let is_recorded = beginning_at(state.clone(), first.seq) == *state;
-    if is_recorded && unused.iter().all(Vec::is_empty) {
+    let unused = [manifests, parts, covered_log];
+    let begins_there_already = beginning_at(state.clone(), first.seq) == *state;
+    if begins_there_already && unused.iter().all(Vec::is_empty) {
         return Ok(None);
     }
 
@@ -137,26 +139,27 @@ async fn delete_before(
         read => read?,
     }
 
-    let record = async || {
+    // A full target may refuse the placeholder until the deletes have freed space, so a failed save is repeated then.
+    let save_beginning = async || {
         let mut head = head.lock().await;
         let state = head.state.clone().map(|state| beginning_at(state, first.seq));
         head.save(state).await
     };
-    let recorded = record().await;
-    let is_recorded = recorded.is_ok();
-    recorded.or_else(unless_store_failed)?;
+    let saved = save_beginning().await;
+    let is_saved = saved.is_ok();
+    saved.or_else(unless_store_failed)?;
 
     for keys in unused {
         delete_all(&**bucket, keys).await?;
     }
-    if is_recorded {
+    if is_saved {
         return Ok(());
     }
-    record().await.map_err(|error| error.after_expiry(Some(Moment::of_snapshot(first))))
+    save_beginning().await.map_err(|error| error.after_expiry(Some(Moment::of_snapshot(first))))
 }
 
 /// Whether the log after the snapshot reaches the end of a stretch that it lies in.
-fn leads_on(snapshot: &SnapshotManifest, catalog: &Catalog, state: &BackupState) -> bool {
+fn reaches_end(snapshot: &SnapshotManifest, catalog: &Catalog, state: &BackupState) -> bool {
     let reached = catalog.plan(snapshot.seq).last;
     let mut stretches =
         state.stretches.iter().filter(|(after, last)| (*after..=*last).contains(&snapshot.seq)).peekable();

@@ -74,13 +74,13 @@ async fn refresh_snapshot(copier: &mut Copier<'_>, backup: &Timeline, retention:
 /// Replaces chunks by the segments that the source has merged them into. A follower copies every chunk before that.
 pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> Result<()> {
     let Some(state) = &backup.backup else { return Ok(()) };
-    let own = backup.log.list_chunks(FIRST_SEAL_MAX).await?.chunks;
+    let backup_chunks = backup.log.list_chunks(FIRST_SEAL_MAX).await?.chunks;
     let segments = copier.source.log.list(ChunkSeq(0)).await?.segments;
 
     for segment in segments.into_iter().filter(|segment| segment.last < state.end.seq) {
-        let chunks = own.iter().skip(own.partition_point(|chunk| chunk.seq < segment.first));
+        let from_first = backup_chunks.iter().skip(backup_chunks.partition_point(|chunk| chunk.seq < segment.first));
         let chunks: Vec<_> =
-            chunks.take_while(|chunk| chunk.seq <= segment.last).map(|chunk| layout::chunk(chunk.seq)).collect();
+            from_first.take_while(|chunk| chunk.seq <= segment.last).map(|chunk| layout::chunk(chunk.seq)).collect();
         let key = layout::segment(segment.first, segment.last);
         if chunks.is_empty() || copier.source.left_out.lock().contains(&key) {
             continue;
@@ -94,7 +94,7 @@ pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> 
         match merge.await {
             // The chunks stay, and a damaged copy of the segment goes.
             Err(Error::Read(error)) => copier.recover_from(error).await?,
-            done => done?,
+            result => result?,
         }
     }
     Ok(())

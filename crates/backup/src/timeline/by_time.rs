@@ -35,20 +35,21 @@ impl Timeline {
             match self.read_crossings(&self.catalog().await?, time, extent).await {
                 Ok((_, Some(gap))) if self.note(gap.clone())? => {}
                 Ok((crossings, _)) if crossings.needs_whole_log() => extent = Extent::Whole,
-                Ok(found) => break found,
+                Ok((crossings, gap)) => break (crossings, gap),
                 Err(error) => drop(self.note(error)?),
             }
         };
         self.progress.begin("reading keys");
         match crossings.cut(now()) {
             Cut::Within(index) => Ok(index),
-            Cut::AtEnd(index, end) if time <= now() => match self.complete_until(end).unwrap_or(end.time) {
-                complete_until if time <= complete_until || self.allows_stale => Ok(index),
-                complete_until => {
-                    self.require_current(Point::Latest)?;
-                    Err(Error::Stale { name: self.name(), time, end, complete_until })
+            Cut::AtEnd(index, end) if time <= now() => {
+                let complete_until = self.complete_until(end).unwrap_or(end.time);
+                if time <= complete_until || self.allows_stale {
+                    return Ok(index);
                 }
-            },
+                self.require_current(Point::Latest)?;
+                Err(Error::Stale { name: self.name(), time, end, complete_until })
+            }
             Cut::AtEnd(..) => Err(self.unavailable(Point::Time(time), None).await),
             Cut::Missing => Err(self.unavailable(Point::Time(time), gap).await),
             Cut::Ambiguous(after) => Err(Error::AmbiguousTime { name: self.name(), time, after }),
@@ -68,19 +69,19 @@ impl Timeline {
         if catalog.bases.last().is_some_and(|newest| start_of(newest).last_index < end.index) {
             samples.push(end.at.time);
         }
-        let (first, last) = match extent {
+        let (first_base, last_base) = match extent {
             Extent::NearTime => window(&samples, time),
             Extent::Whole => (0, samples.len()),
         };
-        let until = catalog.bases.get(last).map(|base| start_of(base).seq);
+        let window_end = catalog.bases.get(last_base).map(|base| start_of(base).seq);
 
         let mut crossings = Crossings::new(time);
-        crossings.is_partial = first > 0 || until.is_some();
+        crossings.is_partial = first_base > 0 || window_end.is_some();
         let mut gap = None;
-        let mut reached = None;
-        for base in catalog.bases.iter().skip(first) {
+        let mut covered_until = None;
+        for base in catalog.bases.iter().skip(first_base) {
             let mut log = start_of(base);
-            if reached.is_some_and(|reached| log.seq <= reached) {
+            if covered_until.is_some_and(|covered| log.seq <= covered) {
                 continue;
             }
 
@@ -94,12 +95,12 @@ impl Timeline {
                 if log == LogPoint::START {
                     crossings.begin(LogIndex(0), beginning(&piece));
                 }
-                let known = log.follow(&piece)?;
-                for entry in piece.entries.iter().skip(known) {
+                let already_read = log.follow(&piece)?;
+                for entry in piece.entries.iter().skip(already_read) {
                     self.progress.add(entry.payload_bytes());
                     crossings.push(entry.index, Moment::of(entry));
                 }
-                if until.is_some_and(|until| log.seq >= until) && crossings.is_past() {
+                if window_end.is_some_and(|seq| log.seq >= seq) && crossings.is_past() {
                     return Ok((crossings, gap));
                 }
             }
@@ -108,7 +109,7 @@ impl Timeline {
                 crossings.interrupt();
                 gap = plan.gap;
             }
-            reached = Some(plan.last);
+            covered_until = Some(plan.last);
         }
         Ok((crossings, gap))
     }
@@ -285,18 +286,22 @@ impl Crossings {
         Run::extend(&mut current.after, UnixMillis(now.max(time).0.saturating_add(CLOCK_SKEW_MAX_MS)));
         all.push(current);
 
+        // A crossing can be the true one if wrong clocks explain all those before it and all those after it.
         let fits = |at: &usize| {
             all[..=*at].windows(2).all(|pair| pair[0].may_be_early(&pair[1]))
                 && all[*at..].windows(2).all(|pair| pair[1].may_be_late(&pair[0]))
         };
-        let fitting: Vec<_> = (0..all.len()).filter(fits).collect();
+        let fitting: Vec<usize> = (0..all.len()).filter(fits).collect();
 
         let ambiguous_from = |at: usize| match all[at..].iter().find_map(|crossing| crossing.cut) {
             Some((_, moment)) => Cut::Ambiguous(moment.revision),
             None => Cut::Missing,
         };
-        let (&[at], true) = (&fitting[..], all.len() <= CROSSINGS_MAX) else { return ambiguous_from(0) };
+        if fitting.len() != 1 || all.len() > CROSSINGS_MAX {
+            return ambiguous_from(0);
+        }
 
+        let at = fitting[0];
         match all[at].cut {
             None => Cut::Missing,
             Some(_) if all[at].after.is_some_and(Run::may_begin_ahead) => ambiguous_from(at),

@@ -117,7 +117,7 @@ impl Timeline {
         let bucket = &**self.log.bucket();
         let damaged = self.damaged_keys();
         let mut snapshots = vec![];
-        let mut refusal = None;
+        let mut missing_key = None;
         let mut indexes = list_snapshots(bucket).await?;
         indexes.retain(|index| !damaged.contains(&layout::snapshot_manifest(*index)));
 
@@ -129,12 +129,12 @@ impl Timeline {
                 Err(ReadError::Store(error)) if lacks_key(&error) => {
                     // The log from an earlier snapshot leads through the same key.
                     snapshots.clear();
-                    refusal = Some(error);
+                    missing_key = Some(error);
                 }
                 Err(error) => drop(self.note(error)?),
             }
         }
-        match refusal {
+        match missing_key {
             Some(error) if snapshots.is_empty() => return Err(error.into()),
             Some(error) => self.record_earlier_key(error),
             None => {}

@@ -5,10 +5,11 @@ use crate::error::{Result, listed};
 use crate::point::{CLOCK_SKEW_MAX_MS, Moment, now};
 use crate::retention::Retention;
 use netsy_api::ids::{ClusterIdentity, Incarnation, LogIndex, Revision, Term, UnixMillis};
+use netsy_api::log::Entry;
 use netsy_bucket::control::complete_until::CompleteUntil;
 use netsy_bucket::control::encryption_state::EncryptionState;
-use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration};
-use netsy_bucket::control::placeholder::{ClusterObject, Contents};
+use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration, SnapshotManifest};
+use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::read::ReadError;
@@ -79,32 +80,26 @@ impl Usage {
 }
 
 impl Claims {
+    fn of_backup(placeholder: &Placeholder) -> Self {
+        let Contents::Backup { state: Some(state), .. } = &placeholder.holds else { return Self::default() };
+        let details = placeholder.details();
+        Self {
+            cluster_uid: details.cluster_uid,
+            replication: details.replication,
+            location: details.location,
+            data_key: details.data_key,
+            retention: Some(Retention::from_millis(details.retention_ms)),
+            reach: Some(LogReach::from(&state.end)),
+            records_end: true,
+            complete_until: Some(state.taken_at),
+            ..Self::default()
+        }
+    }
+
     /// `object` is the content of `cluster.json`, read after `read_at`.
     pub(super) async fn read(bucket: &dyn Bucket, object: Option<&ClusterObject>, read_at: UnixMillis) -> Result<Self> {
         let manifest = match object {
-            Some(ClusterObject::Placeholder(placeholder)) => {
-                let Contents::Backup { state: Some(state), .. } = &placeholder.holds else {
-                    return Ok(Self::default());
-                };
-                let details = placeholder.details();
-                return Ok(Self {
-                    cluster_uid: details.cluster_uid,
-                    databases: vec![],
-                    client_urls: vec![],
-                    replication: details.replication,
-                    location: details.location,
-                    encryption: None,
-                    data_key: details.data_key,
-                    retention: Some(Retention::from_millis(details.retention_ms)),
-                    reach: Some(LogReach::from(&state.end)),
-                    records_end: true,
-                    has_every_write: false,
-                    log_end_at_stop: None,
-                    complete_until: Some(state.taken_at),
-                    is_renewed: false,
-                    usage: Usage::Unknown,
-                });
-            }
+            Some(ClusterObject::Placeholder(placeholder)) => return Ok(Self::of_backup(placeholder)),
             Some(ClusterObject::Manifest(manifest)) => Some(&**manifest),
             None => None,
         };
@@ -113,9 +108,10 @@ impl Claims {
         let lock = retried(bucket, || bucket.get(layout::ELECTOR)).await?;
         let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok());
 
-        let fields = lock.as_ref().map(|lock| &lock.extra);
-        let recorded = fields.and_then(CompleteUntil::of).map(|recorded| recorded.time);
-        let reach = fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
+        let lock_fields = lock.as_ref().map(|lock| &lock.extra);
+        let lock_time = lock_fields.and_then(CompleteUntil::of).map(|complete_until| complete_until.time);
+        let reach =
+            lock_fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         let has_every_write =
             manifest.is_some_and(|manifest| commits_only_in_bucket(manifest) && manifest.left_for().is_none());
         let encryption = manifest.and_then(ClusterManifest::encryption);
@@ -123,20 +119,18 @@ impl Claims {
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
             databases: manifest.map(databases).unwrap_or_default(),
-            client_urls: vec![],
             replication: manifest.map(ClusterManifest::replication),
             location: Some(bucket.describe()),
             encryption,
             data_key: encryption.map(|state| state.key),
-            retention: None,
             reach,
             records_end: manifest.is_some() || reach.is_some(),
             has_every_write,
-            log_end_at_stop: None,
-            complete_until: if has_every_write { Some(read_at) } else { recorded },
-            is_renewed: recorded.is_some()
+            complete_until: if has_every_write { Some(read_at) } else { lock_time },
+            is_renewed: lock_time.is_some()
                 || manifest.is_some_and(|manifest| manifest.feature_level() >= CompleteUntil::LEVEL),
-            usage: manifest.map(|manifest| Usage::of(manifest, lock.as_ref(), recorded)).unwrap_or_default(),
+            usage: manifest.map(|manifest| Usage::of(manifest, lock.as_ref(), lock_time)).unwrap_or_default(),
+            ..Self::default()
         })
     }
 }
@@ -273,11 +267,7 @@ impl Timeline {
     /// The newest entry that an object holds, whether or not the log leads to it.
     pub(crate) async fn end_of(&self, catalog: &Catalog) -> Result<LastEntry, ReadError> {
         let covered = match catalog.bases.last() {
-            Some(Some(snapshot)) => LastEntry {
-                term: snapshot.covers().last_term,
-                index: snapshot.last_index,
-                at: Moment::of_snapshot(snapshot),
-            },
+            Some(Some(snapshot)) => LastEntry::of_snapshot(snapshot),
             _ => LastEntry::NONE,
         };
         for object in catalog.objects().into_iter().rev() {
@@ -286,7 +276,7 @@ impl Timeline {
                 break;
             }
             if let Some(entry) = piece.entries.last() {
-                return Ok(LastEntry { term: entry.term, index: entry.index, at: Moment::of(entry) });
+                return Ok(LastEntry::of(entry));
             }
         }
         Ok(covered)
@@ -314,4 +304,12 @@ pub(crate) struct LastEntry {
 impl LastEntry {
     const NONE: Self =
         Self { term: Term(0), index: LogIndex(0), at: Moment { revision: Revision(1), time: UnixMillis(0) } };
+
+    pub(super) fn of(entry: &Entry) -> Self {
+        Self { term: entry.term, index: entry.index, at: Moment::of(entry) }
+    }
+
+    pub(super) fn of_snapshot(snapshot: &SnapshotManifest) -> Self {
+        Self { term: snapshot.covers().last_term, index: snapshot.last_index, at: Moment::of_snapshot(snapshot) }
+    }
 }

@@ -1,12 +1,13 @@
 //! Reads the log between two points, and as little as possible of what came before.
 
+use super::completeness::LastEntry;
 use super::replay::Stop;
 use super::{Base, Timeline, start_of};
 use crate::error::Result;
 use crate::point::{Moment, Point};
 use crate::scan::Output;
 use futures::StreamExt;
-use netsy_api::ids::{LogIndex, Position};
+use netsy_api::ids::Position;
 use netsy_api::log::{Mutation, Row};
 use netsy_api::record::Migration;
 use netsy_bucket::control::manifest::SnapshotManifest;
@@ -16,13 +17,33 @@ use std::sync::Arc;
 
 /// Two points that an unbroken log connects.
 pub struct Interval {
-    start: (Point, Stop),
+    start: Bound,
     /// The later point; `None` if it is the same as the earlier.
     pub end: Option<Moment>,
     /// The first point is the later one.
     pub is_reversed: bool,
     /// Where [`Timeline::search_start`] can look, unless only a whole scan can vouch for the earlier point.
     shortcut: Option<Shortcut>,
+}
+
+/// One of the two points.
+#[derive(Clone, Copy)]
+struct Bound {
+    point: Point,
+    stop: Stop,
+    /// The point lies inside a plan, and so rounds down to the entry before.
+    is_rounded: bool,
+}
+
+impl Bound {
+    /// Whether the log has the point, given the last entry that the point includes.
+    fn is_reached_by(self, last: LastEntry) -> bool {
+        match self.stop {
+            Stop::End => true,
+            Stop::Revision(revision) => revision == last.at.revision || self.is_rounded,
+            Stop::Entry(index) => index == last.index,
+        }
+    }
 }
 
 struct Shortcut {
@@ -46,78 +67,70 @@ impl Timeline {
     /// point then finds another way, or the reason.
     pub async fn follow_between(
         &self,
-        points: [Point; 2],
+        [from, to]: [Point; 2],
         mut visit: impl FnMut(&Row) -> Result<()>,
     ) -> Result<Option<Interval>> {
         if self.allows_incomplete {
             return Ok(None);
         }
 
-        let stops = [self.stop_at(points[0]).await?, self.stop_at(points[1]).await?];
+        let mut first = Bound { point: from, stop: self.stop_at(from).await?, is_rounded: false };
+        let mut second = Bound { point: to, stop: self.stop_at(to).await?, is_rounded: false };
         self.progress.begin("reading changes");
         let catalog = self.catalog().await?;
-        let precedes = |base: &&Base| {
-            base.as_ref().is_none_or(|base| stops.iter().all(|stop| stop.includes(base.last_index, base.revision)))
-        };
-        let Some(base) = catalog.bases.iter().rfind(precedes) else { return Ok(None) };
+        let precedes_both = |base: &&Base| first.stop.includes_base(base) && second.stop.includes_base(base);
+        let Some(base) = catalog.bases.iter().rfind(precedes_both) else { return Ok(None) };
 
         let mut log = start_of(base);
         let plan = catalog.plan(log.seq);
         let mut pieces = self.log.read(plan.objects.clone());
-        let mut later = None;
-        let mut is_past = false;
-        // The last entry that both points include, and whether the log may be part of a copy of etcd.
-        let mut shared = base.as_ref().map(|base| (base.last_index, Moment::of_snapshot(base)));
-        let mut may_be_copy = false;
-        let mut is_rounded = [false; 2];
+        let mut last_in_both = base.as_deref().map(LastEntry::of_snapshot);
+        let mut last_between: Option<LastEntry> = None;
+        let mut is_reversed = false;
+        let mut is_past_both = false;
+        let mut may_be_etcd_copy = false;
 
-        while !is_past && let Some(piece) = pieces.next().await {
+        while !is_past_both && let Some(piece) = pieces.next().await {
             let mut position = log.next_position;
             let Ok(piece) = piece else { return Ok(None) };
-            let Ok(known) = log.follow(&piece) else { return Ok(None) };
+            let Ok(already_read) = log.follow(&piece) else { return Ok(None) };
 
-            for entry in piece.entries.iter().skip(known) {
+            for entry in piece.entries.iter().skip(already_read) {
                 self.progress.add(entry.payload_bytes());
-                let [in_first, in_second] = stops.map(|stop| stop.includes(entry.index, entry.revision));
-                is_past |= !in_first && !in_second;
-                is_rounded = [0, 1].map(|side| is_rounded[side] || stops[side].cuts(entry));
-                may_be_copy |= entry.bumped_from().is_some() || entry.mutations.iter().any(is_migration_record);
+                first.is_rounded |= first.stop.cuts(entry);
+                second.is_rounded |= second.stop.cuts(entry);
+                may_be_etcd_copy |= entry.bumped_from().is_some() || entry.mutations.iter().any(is_migration_record);
 
-                let first = position;
-                position = Position(first.0 + entry.mutations.len() as u64);
+                let in_first = first.stop.includes(entry.index, entry.revision);
+                let in_second = second.stop.includes(entry.index, entry.revision);
+                is_past_both |= !in_first && !in_second;
                 if in_first && in_second {
-                    shared = Some((entry.index, Moment::of(entry)));
+                    last_in_both = Some(LastEntry::of(entry));
                 } else if in_first || in_second {
-                    entry.rows(first).try_for_each(|row| visit(&row))?;
-                    later = Some((usize::from(in_second), entry.index, Moment::of(entry)));
+                    entry.rows(position).try_for_each(|row| visit(&row))?;
+                    last_between = Some(LastEntry::of(entry));
+                    is_reversed = in_first;
                 }
+                position = Position(position.0 + entry.mutations.len() as u64);
             }
         }
-        if !is_past && plan.gap.is_some() {
+        if !is_past_both && plan.gap.is_some() {
             return Ok(None);
         }
 
-        let is_reached = |side: usize, (index, moment): (LogIndex, Moment)| match stops[side] {
-            Stop::End => true,
-            Stop::Revision(revision) => revision == moment.revision || is_rounded[side],
-            Stop::Entry(last) => last == index,
-        };
-        let (start, is_valid) = match later {
-            Some((side, index, end)) => (1 - side, is_reached(side, (index, end))),
-            // Only the scanned point is checked, and a revision that is not scanned might lie beyond the log.
-            None => {
-                (usize::from(points[0] == Point::Latest), points[0] == points[1] || points.contains(&Point::Latest))
-            }
+        let first_is_later = if last_between.is_some() { is_reversed } else { from == Point::Latest };
+        let (earlier, later) = if first_is_later { (second, first) } else { (first, second) };
+        let has_later_point = match last_between {
+            Some(last) => later.is_reached_by(last),
+            // Only the earlier point is checked, by its scan. Another revision might lie beyond the log.
+            None => from == to || later.point == Point::Latest,
         };
 
-        let shared = shared.filter(|shared| !may_be_copy && is_reached(start, *shared));
-        let shortcut = base.clone().zip(shared);
-        Ok(is_valid.then(|| Interval {
-            start: (points[start], stops[start]),
-            end: later.map(|(.., end)| end),
-            is_reversed: later.is_some() && start == 1,
-            shortcut: shortcut.map(|(snapshot, (_, start))| Shortcut { snapshot, objects: plan.objects, start }),
-        }))
+        let start = last_in_both.filter(|last| !may_be_etcd_copy && earlier.is_reached_by(*last)).map(|last| last.at);
+        let objects = plan.objects;
+        let shortcut = base.clone().zip(start).map(|(snapshot, start)| Shortcut { snapshot, objects, start });
+        let end = last_between.map(|last| last.at);
+        Ok(has_later_point.then_some(Interval { start: earlier, end, is_reversed, shortcut }))
     }
 
     /// Reads back from the earlier point for as long as `search` needs, and returns that point. After `None`, use
@@ -130,9 +143,9 @@ impl Timeline {
         'log: while let Some(piece) = pieces.next().await {
             let mut position = log.next_position;
             let Ok(piece) = piece else { return Ok(None) };
-            let Ok(known) = log.follow(&piece) else { return Ok(None) };
-            for entry in piece.entries.iter().skip(known) {
-                if !interval.start.1.includes(entry.index, entry.revision) {
+            let Ok(already_read) = log.follow(&piece) else { return Ok(None) };
+            for entry in piece.entries.iter().skip(already_read) {
+                if !interval.start.stop.includes(entry.index, entry.revision) {
                     break 'log;
                 }
                 self.progress.add(entry.payload_bytes());
@@ -155,7 +168,7 @@ impl Timeline {
 
     /// Sends the rows that make the state at the earlier point.
     pub async fn scan_start(&self, interval: &Interval, output: &Output) -> Result<Moment> {
-        self.scan_to(interval.start.0, interval.start.1, output).await
+        self.scan_to(interval.start.point, interval.start.stop, output).await
     }
 }
 

@@ -12,7 +12,7 @@ mod replay;
 mod windows;
 
 pub(crate) use catalog::{Base, Catalog, ReadPlan, last_chunk, start_of};
-pub use interval::Search;
+pub use interval::{Interval, Search};
 pub(crate) use replay::Replayed;
 
 use crate::departure::Departure;
@@ -85,10 +85,10 @@ impl Timeline {
 
         let mut damage = vec![];
         let opened_at = now();
-        let object = ClusterObject::read(&*bucket).await;
-        let found = object.as_ref().ok().and_then(Option::as_ref).map(|(object, _)| object.clone());
+        let read = ClusterObject::read(&*bucket).await;
+        let cluster_object = read.as_ref().ok().and_then(Option::as_ref).map(|(object, _)| object.clone());
 
-        let (cluster_id, backup) = match object {
+        let (cluster_id, backup) = match read {
             Ok(Some((ClusterObject::Manifest(manifest), _))) => (Some(manifest.cluster_id), None),
             Ok(Some((ClusterObject::Placeholder(placeholder), _))) => match placeholder.holds {
                 Contents::Backup { state: Some(state), .. } => (Some(placeholder.cluster_id), Some(state)),
@@ -112,15 +112,15 @@ impl Timeline {
             return unusable("it holds no netsy cluster or backup: check the bucket and the key prefix");
         };
 
-        if let Some(ClusterObject::Manifest(manifest)) = &found
+        if let Some(ClusterObject::Manifest(manifest)) = &cluster_object
             && let Some((keyring, state)) = bucket.keyring().zip(manifest.encryption())
         {
             keyring.expect(state);
         }
 
-        let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
+        let claims = Claims::read(&*bucket, cluster_object.as_ref(), opened_at).await?;
         let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
-        let moved_to = match found {
+        let moved_to = match cluster_object {
             Some(ClusterObject::Manifest(manifest)) => Departure::of(&manifest),
             _ => None,
         };
@@ -233,14 +233,14 @@ impl Timeline {
 
     async fn ranges_in(&self, catalog: &Catalog) -> Result<Vec<Range>, ReadError> {
         let mut ranges = vec![];
-        let mut reached = None;
+        let mut covered_until = None;
         for base in &catalog.bases {
             let start = start_of(base).seq;
-            if reached.is_some_and(|reached| start <= reached) {
+            if covered_until.is_some_and(|covered| start <= covered) {
                 continue;
             }
             let plan = catalog.plan(start);
-            reached = Some(plan.last);
+            covered_until = Some(plan.last);
 
             let first = match (base, plan.objects.first()) {
                 (Some(snapshot), _) => Moment::of_snapshot(snapshot),
@@ -255,6 +255,7 @@ impl Timeline {
                 }
             }
 
+            // A range that starts at the empty store may begin with a migration's copy of etcd, which is no valid state.
             let mut copy = EtcdCopy::default();
             if first.revision <= Revision(1) {
                 copy = self.read_past_copy(copy, plan.objects, start_of(base).last_index).await?;

@@ -29,6 +29,10 @@ impl Stop {
         }
     }
 
+    pub(super) fn includes_base(self, base: &Base) -> bool {
+        base.as_ref().is_none_or(|snapshot| self.includes(snapshot.last_index, snapshot.revision))
+    }
+
     /// Whether the point lies inside this plan. It then rounds down, since no client saw part of a plan as the latest state.
     pub(super) fn cuts(self, entry: &Entry) -> bool {
         matches!(self, Self::Revision(revision) if entry.is_cut_by(revision))
@@ -118,9 +122,7 @@ impl Timeline {
         let mut blocked: Option<(ChunkSeq, Option<ReadError>)> = None;
         loop {
             let catalog = self.catalog().await?;
-            let precedes =
-                |base: &&Base| base.as_ref().is_none_or(|base| start.includes(base.last_index, base.revision));
-            let base = catalog.bases.iter().rfind(precedes).cloned();
+            let base = catalog.bases.iter().rfind(|base| start.includes_base(base)).cloned();
             // After a gap, only a snapshot that has appeared since can help.
             let is_new = |base: &Base| blocked.as_ref().is_none_or(|(tried, _)| start_of(base).seq > *tried);
             let Some(base) = base.filter(is_new) else {
@@ -210,24 +212,25 @@ impl Timeline {
         }
     }
 
+    /// Sends the entries of `objects` that `stop` includes, and advances `replayed`.
     async fn follow(&self, objects: Vec<Source>, stop: Stop, replayed: &mut Replayed, output: &Output) -> Result<()> {
         let mut pieces = self.log.read(objects);
         while !replayed.passed_point
             && let Some(piece) = pieces.next().await
         {
             let piece = piece?;
-            let before = replayed.log;
-            let known = replayed.log.follow(&piece)?;
-            if before == LogPoint::START {
+            let piece_start = replayed.log;
+            let already_read = replayed.log.follow(&piece)?;
+            if piece_start == LogPoint::START {
                 let first = beginning(&piece);
                 replayed.range = Range { first, last: first };
             }
 
-            let new = piece.entries.get(known..).unwrap_or_default();
+            let unread = piece.entries.get(already_read..).unwrap_or_default();
             let entries: Vec<_> =
-                new.iter().take_while(|entry| stop.includes(entry.index, entry.revision)).cloned().collect();
-            replayed.passed_point = entries.len() < new.len();
-            replayed.is_rounded = new.get(entries.len()).is_some_and(|entry| stop.cuts(entry));
+                unread.iter().take_while(|entry| stop.includes(entry.index, entry.revision)).cloned().collect();
+            replayed.passed_point = entries.len() < unread.len();
+            replayed.is_rounded = unread.get(entries.len()).is_some_and(|entry| stop.cuts(entry));
 
             for entry in &entries {
                 replayed.copy.see(entry);
@@ -235,7 +238,7 @@ impl Timeline {
             if let Some(last) = entries.last() {
                 replayed.range.last = Moment::of(last);
                 replayed.last_index = last.index;
-                output.send(Batch::Entries(before.next_position, entries)).await?;
+                output.send(Batch::Entries(piece_start.next_position, entries)).await?;
             }
         }
         Ok(())
