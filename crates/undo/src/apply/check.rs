@@ -61,10 +61,9 @@ pub async fn problems<'a>(
     for (index, (step, written)) in plan.steps.iter().zip(written).enumerate() {
         let key = &step.key[..];
         let is_derived = commits.derived.binary_search(&index).is_ok();
+        let is_object = commits.objects.binary_search(&index).is_ok();
         match written {
-            Written::At(revision) if commits.objects.binary_search(&index).is_ok() => {
-                watched.push((key, *revision, is_derived));
-            }
+            Written::At(revision) if is_object => watched.push((key, *revision, is_derived)),
             Written::At(_) => {}
             Written::Changed => problems.push(Problem { key, reason: ProblemReason::Changed, is_derived }),
             Written::Failed(failure) => {
@@ -90,9 +89,9 @@ pub async fn problems<'a>(
         };
         Ok(Some(Problem { key, reason, is_derived }))
     };
-    let found: Vec<Option<Problem<'a>>> =
+    let outcomes: Vec<Option<Problem<'a>>> =
         stream::iter(watched).map(check).buffered(READS_PARALLEL).try_collect().await?;
-    problems.extend(found.into_iter().flatten());
+    problems.extend(outcomes.into_iter().flatten());
     Ok(problems)
 }
 

@@ -86,19 +86,20 @@ impl Prepared {
         }
 
         progress.begin("waiting for finalizers");
-        let read = async |(index, created): (usize, Revision)| -> Result<Option<(usize, KeyValue)>> {
+        let read_if_staying = async |(index, created): (usize, Revision)| -> Result<Option<(usize, KeyValue)>> {
             let current = cluster.current(&self.plan.steps[index].key).await?;
             Ok(current.filter(|current| current.create_revision == created.0).map(|current| (index, current)))
         };
 
-        let mut last_progress = Instant::now();
+        let mut last_departure = Instant::now();
         loop {
-            let found: Vec<_> = stream::iter(marked.clone()).map(read).buffered(WRITES_PARALLEL).try_collect().await?;
-            let staying: Vec<(usize, KeyValue)> = found.into_iter().flatten().collect();
+            let reads: Vec<_> =
+                stream::iter(marked.clone()).map(read_if_staying).buffered(WRITES_PARALLEL).try_collect().await?;
+            let staying: Vec<(usize, KeyValue)> = reads.into_iter().flatten().collect();
             if staying.len() < marked.len() {
-                last_progress = Instant::now();
+                last_departure = Instant::now();
             }
-            if staying.is_empty() || last_progress.elapsed() >= stall_max {
+            if staying.is_empty() || last_departure.elapsed() >= stall_max {
                 return Ok(staying.iter().map(|(index, current)| (*index, still_leaving(&current.value))).collect());
             }
 

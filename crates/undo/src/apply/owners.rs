@@ -26,7 +26,8 @@ pub(super) async fn attach_all(
     each.buffered(WRITES_PARALLEL).try_collect().await
 }
 
-/// Leaves an object that a controller has adopted.
+/// Gives the object of step `index` its owner references, if the objects of the steps `owners` are back. Leaves an
+/// object that a controller has adopted.
 async fn attach(
     cluster: &impl Cluster,
     prepared: &Prepared,
@@ -36,14 +37,14 @@ async fn attach(
 ) -> Result<Written> {
     let steps = &prepared.plan.steps;
     let step = &steps[index];
-    let (Some(Written::At(created)), Some(original)) = (&results[index], step.put(&prepared.values)?) else {
+    let (Some(Written::At(created_by)), Some(original)) = (&results[index], step.put(&prepared.values)?) else {
         return Ok(results[index].clone().unwrap_or(Written::Changed));
     };
 
     let failed = |reason| Ok(Written::Failed(WriteFailure::Detached(Box::new(reason))));
     for owner in owners {
         let is_back = match (&results[*owner], cluster.current(&steps[*owner].key).await?) {
-            (Some(Written::At(written)), Some(kv)) => kv.create_revision <= written.0,
+            (Some(Written::At(written)), Some(current)) => current.create_revision <= written.0,
             _ => false,
         };
         if !is_back {
@@ -52,19 +53,20 @@ async fn attach(
     }
 
     for _ in 0..ATTEMPTS_MAX {
-        let Some(kv) = cluster.current(&step.key).await?.filter(|kv| kv.create_revision <= created.0) else {
+        let Some(current) = cluster.current(&step.key).await?.filter(|current| current.create_revision <= created_by.0)
+        else {
             return Ok(Written::Changed);
         };
-        if Object::of(&kv.value).is_some_and(|object| !object.owners.is_empty()) {
-            return Ok(Written::At(*created));
+        if Object::of(&current.value).is_some_and(|object| !object.owners.is_empty()) {
+            return Ok(Written::At(*created_by));
         }
 
-        let Some(value) = with_owners_of(&kv.value, &original.value) else {
+        let Some(value) = with_owners_of(&current.value, &original.value) else {
             return failed(WriteFailure::EncodingChanged);
         };
-        let update = Step::new(&step.key, Revision(kv.mod_revision), step.wanted);
+        let update = Step::new(&step.key, Revision(current.mod_revision), step.wanted);
         match write(cluster, &update, Some(PutRequest { value: value.into(), ..original.clone() })).await? {
-            Written::At(_) => return Ok(Written::At(*created)),
+            Written::At(_) => return Ok(Written::At(*created_by)),
             Written::Failed(reason) => return failed(reason),
             Written::Changed => {}
         }

@@ -43,12 +43,8 @@ async fn in_database(cluster: &impl Cluster, needed_bytes: u64) -> Option<Shorta
     let free_bytes = quota_bytes.saturating_sub(status.db_size_in_use.max(0) as u64);
 
     let is_limited = quota_bytes > 0 && needed_bytes > 0;
-    (is_limited && needed_bytes >= free_bytes).then_some(Shortage {
-        prefix: None,
-        needed_bytes,
-        free_bytes,
-        quota_bytes,
-    })
+    let is_short = is_limited && needed_bytes >= free_bytes;
+    is_short.then_some(Shortage { prefix: None, needed_bytes, free_bytes, quota_bytes })
 }
 
 async fn in_prefixes(cluster: &impl Cluster, prepared: &Prepared) -> Result<Option<Shortage>> {
@@ -69,12 +65,8 @@ async fn in_prefixes(cluster: &impl Cluster, prepared: &Prepared) -> Result<Opti
         }
         if !fits_beside(used) {
             let free_bytes = quota_bytes.saturating_sub(used);
-            return Ok(Some(Shortage {
-                prefix: Some(prefix.into()),
-                needed_bytes: demand.bytes,
-                free_bytes,
-                quota_bytes,
-            }));
+            let needed_bytes = demand.bytes;
+            return Ok(Some(Shortage { prefix: Some(prefix.into()), needed_bytes, free_bytes, quota_bytes }));
         }
     }
     Ok(None)

@@ -49,6 +49,7 @@ impl Prepared {
         let mut rollout = Rollout { renewed: self.renew_starved(cluster, revived).await?, ..Rollout::default() };
 
         let followers = self.plan.followers();
+        // Returns the workload's state, and the Pods that were deleted because they blocked its rollout.
         let examine = async |(key, available_earlier): (&'a [u8], u64)| -> Result<_> {
             let follows_owner = followers.contains_key(key);
             let mut shortfall = Shortfall { key, available_earlier, now: None, follows_owner };
@@ -70,16 +71,16 @@ impl Prepared {
         let mut most_pods: BTreeMap<&[u8], u64> = BTreeMap::new();
         let mut last_progress = Instant::now();
         loop {
-            let found: Vec<_> = stream::iter(pending).map(examine).buffered(WRITES_PARALLEL).try_collect().await?;
+            let examined: Vec<_> = stream::iter(pending).map(examine).buffered(WRITES_PARALLEL).try_collect().await?;
             rollout.shortfalls.clear();
-            for (shortfall, deleted_pods) in found {
+            for (shortfall, deleted_pods) in examined {
                 rollout.deleted_pods.extend(deleted_pods);
                 let most = most_pods.entry(shortfall.key).or_default();
                 if shortfall.pods() > *most {
                     *most = shortfall.pods();
                     last_progress = Instant::now();
                 }
-                if !shortfall.has_ended() {
+                if !shortfall.has_recovered() {
                     rollout.shortfalls.push(shortfall);
                 }
             }
@@ -102,7 +103,7 @@ impl Shortfall<'_> {
         self.now.as_ref().map_or(0, |now| now.available.saturating_add(now.updated))
     }
 
-    fn has_ended(&self) -> bool {
+    fn has_recovered(&self) -> bool {
         self.now.as_ref().is_some_and(|now| now.has_recovered(self.available_earlier))
     }
 }

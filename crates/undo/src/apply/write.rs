@@ -72,6 +72,7 @@ impl Prepared {
         progress.begin("writing");
         allocate(cluster, self).await?;
         for (number, commit) in self.commits.commits.iter().enumerate() {
+            // Only the first commit can still leave the whole plan unwritten.
             writing.commit(number, commit, if number == 0 { if_outdated } else { IfOutdated::WriteOthers }).await?;
         }
 
@@ -211,6 +212,7 @@ impl<C: Cluster> Writing<'_, C> {
         replaced.retain(|index| prepared.plan.steps[*index].is_replacement());
         self.dismiss_all(replaced).await?;
 
+        // A server that takes only single writes gets the groups one after the other.
         let groups = if prepared.is_atomic { &[commit.groups.concat()] } else { &commit.groups[..] };
         for group in groups {
             let indexes = self.unsettled(group);

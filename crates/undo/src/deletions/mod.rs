@@ -258,12 +258,12 @@ impl Losses {
         // If a client wrote one of a burst's keys since an earlier loss, that loss was a separate action, and the
         // state before it would lack the write.
         let can_begin_with = |burst: &Burst, root: &Loss| {
-            let next = self.all[trees[burst.first].root].began;
-            if bulk_requests.contains(&next.revision) || bulk_requests.contains(&root.began.revision) {
-                return next.revision == root.began.revision;
+            let burst_start = self.all[trees[burst.first].root].began;
+            if bulk_requests.contains(&burst_start.revision) || bulk_requests.contains(&root.began.revision) {
+                return burst_start.revision == root.began.revision;
             }
 
-            let pause = next.time.0 - root.began.time.0;
+            let pause = burst_start.time.0 - root.began.time.0;
             pause.abs() <= BURST_GAP_MS && burst.last_written < root.began.revision
         };
 
@@ -292,8 +292,8 @@ impl Losses {
 
     /// `None` if the burst has cost the subject nothing that counts.
     fn summarize(&self, subject: &Subject, burst: &[Tree]) -> Option<Deletion> {
-        let first = &self.all[burst.first()?.root];
-        let revisions = Revisions { first: first.began.revision, last: self.all[burst.last()?.root].began.revision };
+        let oldest = &self.all[burst.first()?.root];
+        let revisions = Revisions { first: oldest.began.revision, last: self.all[burst.last()?.root].began.revision };
         let before = Revision(revisions.first.0 - 1);
 
         let mut members = vec![];
@@ -306,22 +306,22 @@ impl Losses {
 
         let losses = || members.iter().map(|member| &self.all[member.index]);
         let counted: Vec<&Loss> = losses().filter(|loss| !loss.is_routine).collect();
-        let keys: HashSet<&[u8]> = counted.iter().map(|loss| &loss.key[..]).collect();
+        let lost_keys: HashSet<&[u8]> = counted.iter().map(|loss| &loss.key[..]).collect();
         let objects = || counted.iter().filter(|loss| loss.facts.is_kubernetes);
         let roots = burst.iter().map(|tree| &self.all[tree.root]);
 
         Some(Deletion {
             revisions,
-            before: Moment { revision: before, time: first.began.time },
+            before: Moment { revision: before, time: oldest.began.time },
             last: losses().map(|loss| loss.last).max_by_key(|last| last.revision)?,
-            writer: first.writer.clone(),
-            count: keys.len(),
+            writer: oldest.writer.clone(),
+            count: lost_keys.len(),
             scope: scope_of(&counted, subject)?,
             namespaces: objects().filter_map(|loss| subject.layout.namespace(&loss.key)).map(str::to_owned).collect(),
             is_kubernetes: objects().next().is_some(),
             is_inferred: roots.chain(counted.iter().copied()).any(|loss| loss.is_inferred),
             is_terminating: losses().any(|loss| loss.end == End::Pending && !loss.facts.is_uninstalled),
-            is_cut_off: first.facts.is_marked() && first.intact.is_none() && first.created < first.began.revision,
+            is_cut_off: oldest.facts.is_marked() && oldest.intact.is_none() && oldest.created < oldest.began.revision,
             members,
         })
     }

@@ -157,7 +157,8 @@ impl<'a> Tracker<'a> {
         let at = life.last_written();
         let facts = life.facts;
         let old = self.lives.insert(hash, life);
-        if old.is_none() {
+        let is_new = old.is_none();
+        if is_new {
             self.controlled_secrets.add_creation(key, at.time, &mut self.losses);
         }
 
@@ -186,7 +187,7 @@ impl<'a> Tracker<'a> {
             self.releases.insert(key.into(), at.revision);
         }
         if facts.is_kubernetes {
-            self.tell_containers(key, &life, old.is_none(), writer);
+            self.record_in_containers(key, &life, is_new, writer);
         }
     }
 
@@ -204,7 +205,7 @@ impl<'a> Tracker<'a> {
     }
 
     /// Records what may later show a mark that encryption hides.
-    fn tell_containers(&mut self, key: &[u8], life: &Life, is_new: bool, writer: &Writer) {
+    fn record_in_containers(&mut self, key: &[u8], life: &Life, is_new: bool, writer: &Writer) {
         if !is_new && !life.facts.is_encrypted {
             return;
         }
@@ -260,21 +261,7 @@ impl<'a> Tracker<'a> {
             return;
         }
 
-        let loss = Loss {
-            key: key.into(),
-            began: at,
-            last: at,
-            end: End::Deleted,
-            writer: cause.writer.clone(),
-            created: Revision(0),
-            intact: None,
-            facts: Facts::default(),
-            is_routine: false,
-            is_inferred: false,
-            cause: None,
-            is_cause_inferred: false,
-            exists: false,
-        };
+        let loss = untracked_loss(key, at, End::Deleted, cause.writer);
         self.propose(loss, cause.ended_lease(None).is_some());
     }
 
@@ -364,12 +351,12 @@ impl<'a> Tracker<'a> {
         let index = self.losses.len();
         let path = if loss.facts.is_kubernetes { layout.path(&loss.key) } else { None };
 
-        let mut is_suspect = false;
+        let mut may_follow_hidden_mark = false;
         for key in path.into_iter().flat_map(|path| layout.containers(path)) {
             let container = self.containers.entry(key).or_default();
             let cause = container.cause_of(&loss, &self.losses);
             loss.cause = loss.cause.or(cause);
-            is_suspect |= container.add_loss(index, path, &loss);
+            may_follow_hidden_mark |= container.add_loss(index, path, &loss);
         }
 
         loss.is_routine = self.is_routine(&loss, has_lease);
@@ -393,7 +380,7 @@ impl<'a> Tracker<'a> {
         // An undelete reports the leased keys that it leaves out of a burst.
         let is_in_burst = self.last_loss_at.is_some_and(|time| loss.last.time.0 - time.0 <= BURST_GAP_MS);
         let is_reported = is_in_burst && !loss.facts.is_kubernetes;
-        if !loss.is_routine || loss.cause.is_some() || is_suspect || is_reported {
+        if !loss.is_routine || loss.cause.is_some() || may_follow_hidden_mark || is_reported {
             self.keep(loss);
         } else {
             self.remember_routine(loss.facts.uid);
@@ -469,15 +456,20 @@ impl<'a> Tracker<'a> {
 
 /// A loss that has not been classified yet.
 fn new_loss(key: &[u8], life: &Life, at: Moment, end: End, writer: &Writer) -> Loss {
+    Loss { created: life.created, facts: life.facts, ..untracked_loss(key, at, end, writer) }
+}
+
+/// Like [`new_loss`], for a key whose past is not known.
+fn untracked_loss(key: &[u8], at: Moment, end: End, writer: &Writer) -> Loss {
     Loss {
         key: key.into(),
         began: at,
         last: at,
         end,
         writer: writer.clone(),
-        created: life.created,
+        created: Revision(0),
         intact: None,
-        facts: life.facts,
+        facts: Facts::default(),
         is_routine: false,
         is_inferred: false,
         cause: None,

@@ -2,10 +2,9 @@
 
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::{Mutation, Row};
-use netsy_backup::Search;
 use netsy_backup::scan::{Batch, scan};
 use netsy_backup::temporary::{TemporaryFile, in_temporary};
-use netsy_backup::{Change, Diff, Point, Result, State, Timeline, Values};
+use netsy_backup::{Change, Diff, Interval, Moment, Point, Result, Search, State, Timeline, Values};
 use std::collections::{BTreeSet, HashMap};
 
 /// The result of [`compare`].
@@ -24,16 +23,12 @@ pub async fn compare(
     prefix: &[u8],
     wants: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Comparison> {
+    // The log between the points has the keys that may differ, and their versions at the later point.
+    let mut written = WrittenKeys::default();
     let mut later = Recorder::new()?;
-    let mut changed = BTreeSet::<Box<[u8]>>::new();
-    let mut existed_earlier = BTreeSet::new();
     let record = |row: &Row| {
         let Some(key) = key_of(row).filter(|key| wants(key)) else { return Ok(()) };
-        let is_first_change = changed.insert(key.into());
-        let creates_key = matches!(row.mutation, Mutation::Put { version: 1, .. });
-        if is_first_change && !creates_key {
-            existed_earlier.insert(key.into());
-        }
+        written.add(key, row);
         later.apply(key, row)
     };
     let Some(interval) = timeline.follow_between([from, to], record).await? else {
@@ -41,63 +36,56 @@ pub async fn compare(
         return compare_states(timeline, [from, to], prefix, wants).await;
     };
 
-    // Find the versions that the changed keys had at the earlier point.
-    timeline.progress.begin("reading keys");
-    let new_search = || -> Result<Earlier<'_>> {
-        let recorder = Recorder::new()?;
-        let missing = existed_earlier.clone();
-        Ok(Earlier { recorder, missing, found_in_part: vec![], wants, has_keys: !changed.is_empty() })
-    };
-    let mut search = new_search()?;
-    let start = match timeline.search_start(&interval, &mut search).await? {
-        Some(start) if search.missing.is_empty() => start,
-        // Reading backwards was impossible or missed a key, so scan the whole earlier state.
-        _ => {
-            let consume = async |batch: Batch| -> Result<()> {
-                let scan_starts_over = matches!(batch, Batch::Begin(_));
-                if scan_starts_over {
-                    search = new_search()?;
-                }
-                batch.into_rows().iter().try_for_each(|row| search.row(row))
-            };
-            scan(&timeline.progress, async |output| timeline.scan_start(&interval, &output).await, consume).await?
-        }
-    };
-    let Earlier { recorder: earlier, has_keys, .. } = search;
+    let earlier = Earlier::find(timeline, &interval, &written, wants).await?;
 
     // A history may begin with a migration's copy of etcd's data. A point within that copy is not a valid state, and
     // only a full scan to the later point detects that.
-    let starts_at_empty_store = start.revision <= Revision(1);
+    let starts_at_empty_store = earlier.at.revision <= Revision(1);
     if starts_at_empty_store {
         return compare_states(timeline, [from, to], prefix, wants).await;
     }
 
+    let mut first = earlier.recorder.finish(earlier.at)?;
     // The interval has no end if both points are the same.
-    let mut sides = [(start, earlier.finish()?), (interval.end.unwrap_or(start), later.finish()?)];
+    let mut second = later.finish(interval.end.unwrap_or(earlier.at))?;
     if interval.is_reversed {
-        sides.reverse();
+        std::mem::swap(&mut first, &mut second);
     }
-    let [(from, (before, old)), (to, (after, new))] = sides;
-    let changes = net_changes(changed, &before, &after);
-    Ok(Comparison { diff: Diff { from, to, changes }, values: [old, new], has_keys })
+    let diff = Diff { from: first.at, to: second.at, changes: written.net_changes(&first.state, &second.state) };
+    Ok(Comparison { diff, values: [first.values, second.values], has_keys: earlier.has_keys })
 }
 
-/// Leaves out the keys whose writes cancel out, such as a key that was created and deleted again.
-fn net_changes(written_keys: BTreeSet<Box<[u8]>>, first: &State, second: &State) -> Vec<Change> {
-    let mut changes = vec![];
-    for key in written_keys {
-        let before = first.keys.get(&key).copied();
-        let after = second.keys.get(&key).copied();
-        let differs = match (&before, &after) {
-            (Some(before), Some(after)) => !before.has_same_content(after),
-            (Some(_), None) | (None, Some(_)) => true,
-            (None, None) => false,
-        };
-        if differs {
-            changes.push(Change { key, before, after });
+/// The wanted keys that were put or deleted between the two points.
+#[derive(Default)]
+struct WrittenKeys {
+    all: BTreeSet<Box<[u8]>>,
+    /// Those that existed at the earlier point.
+    preexisting: BTreeSet<Box<[u8]>>,
+}
+
+impl WrittenKeys {
+    /// Takes the rows in log order.
+    fn add(&mut self, key: &[u8], row: &Row) {
+        let is_first_write = self.all.insert(key.into());
+        let creates_key = matches!(row.mutation, Mutation::Put { version: 1, .. });
+        if is_first_write && !creates_key {
+            self.preexisting.insert(key.into());
         }
     }
-    changes
+
+    /// Leaves out the keys whose writes cancel out, such as a key that was created and deleted again.
+    fn net_changes(self, first: &State, second: &State) -> Vec<Change> {
+        let change_of = |key: Box<[u8]>| {
+            let before = first.keys.get(&key).copied();
+            let after = second.keys.get(&key).copied();
+            let differs = match (&before, &after) {
+                (Some(before), Some(after)) => !before.has_same_content(after),
+                _ => before.is_some() != after.is_some(),
+            };
+            differs.then_some(Change { key, before, after })
+        };
+        self.all.into_iter().filter_map(change_of).collect()
+    }
 }
 
 /// Compares two whole states, for points that no unbroken log connects. Fails if a point is not available.
@@ -123,15 +111,52 @@ fn key_of(row: &Row) -> Option<&[u8]> {
     }
 }
 
-/// Finds the earlier versions of the changed keys.
+/// The versions that the written keys had at the earlier point, and the search for them.
 struct Earlier<'a> {
+    /// The earlier point, once the search has ended.
+    at: Moment,
     recorder: Recorder,
-    /// The changed keys that existed at the earlier point, and whose version no finished part of the search has had.
+    /// The written keys that existed at the earlier point, and whose version no finished part of the search has had.
     missing: BTreeSet<Box<[u8]>>,
     /// The `missing` keys that the current part has.
     found_in_part: Vec<Box<[u8]>>,
     wants: &'a dyn Fn(&[u8]) -> bool,
     has_keys: bool,
+}
+
+impl<'a> Earlier<'a> {
+    fn new(written: &WrittenKeys, wants: &'a dyn Fn(&[u8]) -> bool) -> Result<Self> {
+        let recorder = Recorder::new()?;
+        let missing = written.preexisting.clone();
+        let has_keys = !written.all.is_empty();
+        Ok(Self { at: Moment::default(), recorder, missing, found_in_part: vec![], wants, has_keys })
+    }
+
+    /// Reads backwards from the earlier point. If that is impossible or misses a key, scans the whole earlier state.
+    async fn find(
+        timeline: &Timeline,
+        interval: &Interval,
+        written: &WrittenKeys,
+        wants: &'a dyn Fn(&[u8]) -> bool,
+    ) -> Result<Self> {
+        timeline.progress.begin("reading keys");
+        let mut search = Self::new(written, wants)?;
+        if let Some(at) = timeline.search_start(interval, &mut search).await?
+            && search.missing.is_empty()
+        {
+            return Ok(Self { at, ..search });
+        }
+
+        let consume = async |batch: Batch| -> Result<()> {
+            let scan_starts_over = matches!(batch, Batch::Begin(_));
+            if scan_starts_over {
+                search = Self::new(written, wants)?;
+            }
+            batch.into_rows().iter().try_for_each(|row| search.row(row))
+        };
+        let at = scan(&timeline.progress, async |output| timeline.scan_start(interval, &output).await, consume).await?;
+        Ok(Self { at, ..search })
+    }
 }
 
 impl Search for Earlier<'_> {
@@ -152,7 +177,7 @@ impl Search for Earlier<'_> {
         self.recorder.apply(key, row)
     }
 
-    /// Ends a part of the history. The search continues while a changed key's earlier version is missing, or while no
+    /// Ends a part of the history. The search continues while a written key's earlier version is missing, or while no
     /// wanted key has been seen at all: the caller must tell "nothing changed" from "no such keys".
     fn needs_older(&mut self) -> bool {
         for key in self.found_in_part.drain(..) {
@@ -166,32 +191,40 @@ impl Search for Earlier<'_> {
 struct Recorder {
     state: State,
     file: TemporaryFile,
-    places: HashMap<Position, Option<(u64, usize)>>,
+    /// The offset and length of each value in the file.
+    extents: HashMap<Position, Option<(u64, usize)>>,
 }
 
 impl Recorder {
     fn new() -> Result<Self> {
         let file = TemporaryFile::new().map_err(in_temporary)?;
-        Ok(Self { state: State::default(), file, places: HashMap::new() })
+        Ok(Self { state: State::default(), file, extents: HashMap::new() })
     }
 
-    /// Applies a row to the state. A put's value is appended to the file, and the place of the replaced value is
+    /// Applies a row to the state. A put's value is appended to the file, and the extent of the replaced value is
     /// forgotten.
     fn apply(&mut self, key: &[u8], row: &Row) -> Result<()> {
         if let Some(replaced) = self.state.keys.get(key) {
-            self.places.remove(&replaced.position);
+            self.extents.remove(&replaced.position);
         }
         self.state.apply(row, b"");
 
         if let Mutation::Put { value, .. } = &row.mutation {
             let offset = self.file.append(value).map_err(in_temporary)?;
-            self.places.insert(row.position, Some((offset, value.len())));
+            self.extents.insert(row.position, Some((offset, value.len())));
         }
         Ok(())
     }
 
-    fn finish(self) -> Result<(State, Values)> {
+    fn finish(self, at: Moment) -> Result<Side> {
         let file = self.file.finish().map_err(in_temporary)?;
-        Ok((self.state, Values::in_file(file, self.places)))
+        Ok(Side { at, state: self.state, values: Values::in_file(file, self.extents) })
     }
+}
+
+/// The written keys as they were at one of the two points.
+struct Side {
+    at: Moment,
+    state: State,
+    values: Values,
 }

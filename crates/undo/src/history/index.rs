@@ -397,31 +397,21 @@ impl<'a> Builder<'a> {
     }
 
     pub(crate) fn finish(self, name: String, range: Range, omitted: Vec<Range>) -> io::Result<Index> {
-        // This frees the tracker's keys before the index copies its own.
-        let losses = self.tracker.finish(range, omitted);
-        let value_bytes = self.values.length();
-        let values = self.values.finish()?;
-        let records = self.records.finish()?;
+        let Self { tracker, heads, leases, plans, values, records, count, .. } = self;
 
-        let mut ranks = vec![0_usize; self.heads.len()];
-        let mut keys: Vec<Key> = Vec::with_capacity(self.heads.len());
-        for (key, head) in self.heads {
+        // This frees the tracker's keys before the index copies its own.
+        let losses = tracker.finish(range, omitted);
+        let value_bytes = values.length();
+        let values = values.finish()?;
+        let records = records.finish()?;
+
+        let mut ranks = vec![0_usize; heads.len()];
+        let mut keys: Vec<Key> = Vec::with_capacity(heads.len());
+        for (key, head) in heads {
             ranks[head.key_id] = keys.len();
             keys.push(Key { name: key, newest: head.number });
         }
 
-        Ok(Index {
-            name,
-            range,
-            losses,
-            value_bytes,
-            keys,
-            ranks,
-            leases: self.leases,
-            plans: self.plans,
-            values,
-            records,
-            count: self.count,
-        })
+        Ok(Index { name, range, losses, value_bytes, keys, ranks, leases, plans, values, records, count })
     }
 }

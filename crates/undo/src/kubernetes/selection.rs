@@ -29,6 +29,7 @@ impl Scope {
         let typed = self.bytes();
         let typed = &typed[..typed.len().min(COMPARED_BYTES_MAX)];
 
+        // The least edit distance so far, the length of the start that has it, and the key with that start.
         let mut best: Option<(usize, usize, &[u8])> = None;
         let mut previous_start: Option<&[u8]> = None;
         for key in keys {

@@ -31,10 +31,10 @@ fn convert_definition(spec: &mut Map<String, Value>) {
         spec.entry("versions").or_insert(json!([{ "name": name, "served": true, "storage": true }]));
     }
 
-    for (shared_name, own_name) in SHARED_FIELDS {
+    for (shared_name, name_in_version) in SHARED_FIELDS {
         let Some(shared) = spec.shift_remove(shared_name) else { continue };
         for version in objects_in(spec, "versions") {
-            version.insert(own_name.to_owned(), shared.clone());
+            version.insert(name_in_version.to_owned(), shared.clone());
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) async fn review_point(
     let deletions = losses.deletions(subject);
 
     // Each with the version that the plan writes, and the last version before its loss.
-    let mut rewritten: Vec<(&Loss, Version, Position)> = vec![];
+    let mut written_later: Vec<(&Loss, Version, Position)> = vec![];
     for deletion in &deletions {
         for loss in losses.counted(deletion) {
             let Some(restored) = plan.step_for(&loss.key).and_then(|step| step.wanted) else {
@@ -41,15 +41,15 @@ pub(crate) async fn review_point(
                 review.being_deleted.insert(loss.key.clone());
             }
 
-            let later = loss.intact.filter(|intact| intact.revision > point && deletion.before.revision > point);
-            rewritten.extend(later.map(|later| (loss, restored, later.position)));
+            let last_intact = loss.intact.filter(|intact| intact.revision > point && deletion.before.revision > point);
+            written_later.extend(last_intact.map(|last_intact| (loss, restored, last_intact.position)));
         }
     }
 
-    let later_puts: Vec<Position> = rewritten.iter().map(|(_, _, later)| *later).collect();
+    let later_puts: Vec<Position> = written_later.iter().map(|(_, _, last_intact)| *last_intact).collect();
     let later_values = source.values(&later_puts, losses.range.last.revision).await?;
-    for (loss, restored, later) in rewritten {
-        if differs_materially(&values.get(&restored)?, &later_values.at(later)?) {
+    for (loss, restored, last_intact) in written_later {
+        if differs_materially(&values.get(&restored)?, &later_values.at(last_intact)?) {
             review.changed_later.insert(loss.key.clone());
         }
     }

@@ -123,16 +123,18 @@ impl<'a> ClaimReview<'a> {
             // Any other claim is back already.
             let is_in_danger = plan.step_for(key).is_some_and(may_bring_back) || review.survivors.contains(key);
             let is_replaced = review.existing.contains(key);
-            match self.volumes.get(volume_key) {
-                _ if !is_in_danger && !is_replaced => {}
-                Some(Some(volume)) if volume.policy != RETAIN && !volume.belongs_to_other_than(&claim.uid) => {
-                    review.rescue.volumes.insert(volume_key.into(), volume.policy.clone());
-                }
-                Some(None) => {
-                    may_hide_danger = true;
-                    review.unchecked.insert(volume_key.into());
-                }
-                _ => {}
+            if !is_in_danger && !is_replaced {
+                continue;
+            }
+
+            let Some(decoded) = self.volumes.get(volume_key) else { continue };
+            let Some(volume) = decoded else {
+                may_hide_danger = true;
+                review.unchecked.insert(volume_key.into());
+                continue;
+            };
+            if volume.policy != RETAIN && !volume.belongs_to_other_than(&claim.uid) {
+                review.rescue.volumes.insert(volume_key.into(), volume.policy.clone());
             }
         }
 

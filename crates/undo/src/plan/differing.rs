@@ -45,7 +45,7 @@ impl Differing {
 
         let is_derived = sides().any(|side| side.is_derived(path));
         let manner = manner(path, step, earlier.as_ref(), live.as_ref());
-        let is_opaque = live.as_ref().is_some_and(|live| live.object.is_none());
+        let is_live_opaque = live.as_ref().is_some_and(|live| live.object.is_none());
         let returns = matches!(manner, Some(Manner::Restore | Manner::Replace));
         let returning_value = if returns { earlier_value.as_deref() } else { None };
         let objection = returning_value.and_then(|value| objection(path.resource, value, live.is_none()));
@@ -59,7 +59,7 @@ impl Differing {
             live: live.and_then(|side| side.object),
             manner,
             is_derived,
-            hides_finalizers: is_opaque && !PLAIN_DATA.contains(&path.resource),
+            hides_finalizers: is_live_opaque && !PLAIN_DATA.contains(&path.resource),
         }))
     }
 

@@ -37,10 +37,10 @@ impl<'a> Kept<'a> {
         let is_derived = is_derived(path, &current.value, object.as_ref());
         let has_controller = object.as_ref().is_some_and(|object| object.controller().is_some());
         let is_unlisted = !self.request.lists(key) && !FIXTURES.contains(&(path.resource, path.name));
-        let is_left = subject.selection.excludes(key) || is_unlisted;
+        let must_stay = subject.selection.excludes(key) || is_unlisted;
         if [CLAIMS, VOLUMES].contains(&path.resource) {
             self.roots.push((key.into(), Skip::HoldsVolume));
-        } else if is_left && !is_derived && !has_controller {
+        } else if must_stay && !is_derived && !has_controller {
             self.roots.push((key.into(), Skip::HoldsExcluded));
         }
 

@@ -48,8 +48,8 @@ pub async fn plan_undelete<C: CurrentState>(
     cluster: &C,
 ) -> Result<Planned, C::Error> {
     let mut undeleter = Undeleter::new(request, &earlier);
-    let read = undeleter.scopes_to_read(&earlier);
-    earlier.keys.retain(|key, _| read.contains(key));
+    let scopes = undeleter.scopes_to_read(&earlier);
+    earlier.keys.retain(|key, _| scopes.contains(key));
 
     let observe = |current: &KeyValue| {
         undeleter.observe(current);
@@ -57,7 +57,7 @@ pub async fn plan_undelete<C: CurrentState>(
     };
     let older = request.deletions.map(|(_, lost)| lost.older_keys()).unwrap_or_default();
     let planner = Planner::new(earlier, &request.subject.layout)?.with_older(older);
-    let mut plan = cluster::compare(cluster, &read, planner, observe).await?;
+    let mut plan = cluster::compare(cluster, &scopes, planner, observe).await?;
     undeleter.narrow(&mut plan);
 
     let mut puts = plan.wanted_puts();
@@ -113,11 +113,11 @@ struct Undeleter<'a> {
 
 impl<'a> Undeleter<'a> {
     fn new(request: &'a Undelete<'a>, earlier: &State) -> Self {
-        let subject = request.subject;
-        let layout = &subject.layout;
+        let layout = &request.subject.layout;
         let all_losses = request.losses.iter().flat_map(|losses| &losses.all);
         let later_losses = all_losses.filter(|loss| loss.began.revision > earlier.at.revision);
         let lost_later: HashSet<&[u8]> = later_losses.clone().map(|loss| &loss.key[..]).collect();
+        let container_keys = earlier.keys.keys().filter(|key| layout.is_container(key));
 
         let mut undeleter = Self {
             request,
@@ -128,20 +128,24 @@ impl<'a> Undeleter<'a> {
             workloads: BTreeMap::new(),
             live_workloads: vec![],
             interrupted_jobs: later_losses.filter(|loss| loss.facts.is_running_job).map(|loss| &loss.key[..]).collect(),
-            earlier_containers: earlier
-                .keys
-                .keys()
-                .filter(|key| layout.is_container(key))
-                .map(|key| key.to_vec())
-                .collect(),
+            earlier_containers: container_keys.map(|key| key.to_vec()).collect(),
             uids: BTreeSet::new(),
             containers: BTreeSet::new(),
             marked: BTreeSet::new(),
             marked_in_history: BTreeSet::new(),
             survivors: vec![],
-            claims: ClaimReview::new(&subject.layout),
+            claims: ClaimReview::new(layout),
         };
+        undeleter.select_keys(earlier, &lost_later);
+        undeleter.find_marks_in_history();
+        undeleter
+    }
 
+    /// Sorts the earlier keys into `selected`, `spare_volumes` and `workloads`.
+    fn select_keys(&mut self, earlier: &State, lost_later: &HashSet<&[u8]>) {
+        let request = self.request;
+        let subject = request.subject;
+        let layout = &subject.layout;
         let lost = request.deletions.map(|(_, lost)| lost);
         let dependents = match (lost, request.losses) {
             (None, Some(losses)) => losses.dependents(subject, earlier.at.revision),
@@ -155,32 +159,34 @@ impl<'a> Undeleter<'a> {
             };
             let is_spare_volume = lost.is_some_and(|lost| lost.volumes.contains_key(key));
             if is_selected {
-                undeleter.selected.insert(key.clone(), *version);
+                self.selected.insert(key.clone(), *version);
             } else if is_spare_volume && !subject.selection.excludes(key) {
-                undeleter.spare_volumes.insert(key.clone(), *version);
+                self.spare_volumes.insert(key.clone(), *version);
             }
 
             let Some(path) = layout.path(key).filter(|path| WORKLOADS.contains(&path.resource)) else { continue };
             let was_lost =
                 lost_later.contains(&key[..]) || layout.containers(path).any(|key| lost_later.contains(&key[..]));
             if was_lost && (is_selected || subject.contains(key)) {
-                undeleter.workloads.insert(key.clone(), *version);
+                self.workloads.insert(key.clone(), *version);
             }
         }
+    }
 
-        let current_losses = if request.is_current { request.losses } else { None };
+    /// Finds the keys to bring back whose deletion the history shows as unfinished.
+    fn find_marks_in_history(&mut self) {
+        let current_losses = if self.request.is_current { self.request.losses } else { None };
         for loss in current_losses.iter().flat_map(|losses| &losses.all).filter(|loss| loss.end == End::Pending) {
-            if undeleter.earlier_version(&loss.key).is_none() {
+            if self.earlier_version(&loss.key).is_none() {
                 continue;
             }
-            undeleter.marked_in_history.insert(loss.key.clone());
+            self.marked_in_history.insert(loss.key.clone());
 
             // `observe` cannot see the mark in an encrypted value.
             if loss.is_inferred {
-                undeleter.marked.insert(loss.key.clone());
+                self.marked.insert(loss.key.clone());
             }
         }
-        undeleter
     }
 
     fn earlier_version(&self, key: &[u8]) -> Option<&Version> {
@@ -207,12 +213,12 @@ impl<'a> Undeleter<'a> {
     fn scopes_to_read(&self, earlier: &State) -> Selection {
         let subject = self.request.subject;
         let layout = &subject.layout;
-        let mut scopes: BTreeSet<Scope> = BTreeSet::new();
+        let undoes_deletions = self.request.deletions.is_some();
+        let mut scopes: BTreeSet<Scope> = subject.context().into_iter().collect();
         let mut namespaces: BTreeSet<&str> = subject.namespaces.iter().map(String::as_str).collect();
 
-        scopes.extend(subject.context());
         for scope in subject.named_scopes() {
-            let is_narrowed = self.request.deletions.is_some() && matches!(scope, Scope::Prefix(_));
+            let is_narrowed = undoes_deletions && matches!(scope, Scope::Prefix(_));
             if is_narrowed {
                 scopes.extend(self.prefix_of_other_keys(&scope));
             } else {
@@ -222,11 +228,11 @@ impl<'a> Undeleter<'a> {
 
         for key in self.selected.keys().filter(|key| !subject.names(key)) {
             let Some(path) = layout.path(key) else { continue };
-            if self.request.deletions.is_some() {
+            if undoes_deletions {
                 scopes.extend(layout.container_prefixes());
                 namespaces.extend(layout.namespace(key));
             }
-            if self.request.deletions.is_some() || !subject.selection.contains(key) {
+            if undoes_deletions || !subject.selection.contains(key) {
                 scopes.insert(parent_prefix(key, path));
             }
         }
@@ -270,10 +276,10 @@ impl<'a> Undeleter<'a> {
         let subject = self.request.subject;
         let layout = &subject.layout;
         let key = &current.key[..];
-        let is_own = self.request.written.get(key).is_some_and(|written| current.create_revision <= written.0);
+        let was_undeleted = self.request.written.get(key).is_some_and(|written| current.create_revision <= written.0);
         let is_newer =
             self.earlier_version(key).is_some_and(|earlier| earlier.create_revision.0 != current.create_revision);
-        if is_newer && !is_own {
+        if is_newer && !was_undeleted {
             self.recreated.insert(key.into());
         }
 
@@ -398,8 +404,8 @@ impl<'a> Undeleter<'a> {
 
             // An opaque Job had little time to finish during its deletion, so it returns, and is reported as unchecked.
             let starts_job = step.action() == Action::Create && may_be_running_job(layout.resource(&step.key), &value);
-            let is_recent = object.is_none() && self.request.deletions.is_some();
-            let resumes_job = is_recent || self.interrupted_jobs.contains(&step.key[..]);
+            let is_opaque_in_deletion = object.is_none() && self.request.deletions.is_some();
+            let resumes_job = is_opaque_in_deletion || self.interrupted_jobs.contains(&step.key[..]);
             if starts_job && !resumes_job && !subject.names(&step.key) {
                 plan.skipped.push((step, Skip::MayHaveRun));
                 continue;

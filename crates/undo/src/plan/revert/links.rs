@@ -36,7 +36,7 @@ impl Draft<'_> {
     pub(super) fn reached(&self, selected: &[bool], skips: &[Option<Skip>]) -> io::Result<Vec<bool>> {
         let containers = self.returning_containers(selected, skips);
         let lost = self.objects.iter().filter(|(_, differing)| differing.returns());
-        let lost_uids: HashSet<&str> = lost.filter_map(|(_, own)| Some(own.earlier.as_ref()?.uid.as_str())).collect();
+        let lost_uids: HashSet<&str> = lost.filter_map(|(_, lost)| Some(lost.earlier.as_ref()?.uid.as_str())).collect();
 
         let mut pending = vec![];
         let mut dependents: HashMap<String, Vec<usize>> = HashMap::new();
@@ -60,6 +60,7 @@ impl Draft<'_> {
             }
         }
 
+        // Each object that returns brings back the lost objects that it owned.
         let mut reached = vec![false; self.objects.len()];
         while let Some(index) = pending.pop() {
             reached[index] = true;

@@ -50,17 +50,19 @@ pub async fn plan_revert<C: CurrentState>(
     let subject = request.subject;
 
     // Most reverts only update built-in objects, and so need to read only the selection.
+    let has_context = !subject.context().is_empty();
     let mut draft = None;
-    if !reads_all_objects(subject) && !subject.context().is_empty() {
+    if has_context && !reads_all_objects(subject) {
         let selected = earlier.keys.iter().filter(|(key, _)| subject.covers(key));
         let keys = selected.map(|(key, version)| (key.clone(), *version)).collect();
         let narrow = State { at: earlier.at, keys, ..State::default() };
-        draft = Some(Draft::read(request, narrow, false, source, cluster).await?).filter(Draft::is_self_contained);
+        let is_wide = false;
+        draft = Some(Draft::read(request, narrow, is_wide, source, cluster).await?).filter(Draft::is_self_contained);
     }
 
     let draft = match draft {
         Some(draft) => draft,
-        None => Draft::read(request, earlier, !subject.context().is_empty(), source, cluster).await?,
+        None => Draft::read(request, earlier, has_context, source, cluster).await?,
     };
     let mut planned = draft.finish()?;
     cluster::avoid_hazards(cluster, &mut planned.plan, &planned.values, &mut planned.review).await?;
@@ -174,15 +176,17 @@ impl<'a> Draft<'a> {
         self.plan.layout.path(&step.key).is_some_and(KeyPath::is_custom)
     }
 
+    /// Decides for each object whether its step is written, skipped with a reason, or dropped. The vectors are parallel to
+    /// `objects`.
     fn finish(mut self) -> io::Result<Planned> {
         let selected = self.selected();
-        let mut skips: Vec<Option<Skip>> = self.objects.iter().map(|(step, own)| self.forbids(step, own)).collect();
+        let mut skips: Vec<Option<Skip>> = self.objects.iter().map(|(step, sides)| self.forbids(step, sides)).collect();
         let reached = self.reached(&selected, &skips)?;
         let written: Vec<bool> = reached.iter().zip(&skips).map(|(reached, skip)| *reached && skip.is_none()).collect();
-        let updated = |index: usize| written[index] && self.objects[index].1.manner == Some(Manner::Update);
-        let followers = self.workloads_of(updated);
-        let owned = self.workloads_of(|index| selected[index]);
-        let doubtful = self.with_hidden_owners(&selected, &written);
+        let is_updated = |index: usize| written[index] && self.objects[index].1.manner == Some(Manner::Update);
+        let follows_updated_owner = self.workloads_of(is_updated);
+        let has_selected_owner = self.workloads_of(|index| selected[index]);
+        let may_have_hidden_owner = self.with_hidden_owners(&selected, &written);
         let returning_containers = self.returning_containers(&selected, &skips);
         self.review.missing = self.missing_containers(&written);
 
@@ -197,18 +201,18 @@ impl<'a> Draft<'a> {
                     self.expect(&step)?;
                     self.plan.steps.push(step);
                 }
-                Some(_) if followers[index] => {
+                Some(_) if follows_updated_owner[index] => {
                     self.expect(&step)?;
                     self.plan.skipped.push((step, Skip::FollowsOwner));
                 }
                 Some(manner) if is_reported => self.leave_out(step, manner, skips[index].take())?,
-                Some(_) if doubtful[index] => {
+                Some(_) if may_have_hidden_owner[index] => {
                     self.review.hidden_owners.insert(step.key.clone(), self.plan.at.revision);
                     self.plan.skipped.push((step, Skip::HiddenOwner));
                 }
                 _ if differing.earlier.is_some_and(|earlier| earlier.is_being_deleted) => {}
                 // It may have lost its Pods, or an earlier command may have left it without.
-                _ if is_reported || owned[index] => self.expect(&step)?,
+                _ if is_reported || has_selected_owner[index] => self.expect(&step)?,
                 _ => {}
             }
         }
