@@ -153,18 +153,18 @@ pub(crate) async fn member_update(
 
     let members = until(cx.deadline, timed_out, members(service)).await?;
     let wanted = &request.peer_ur_ls;
-    let told = &member.peer_urls;
+    let advertised = &member.peer_urls;
     if members.iter().any(|other| other.id != request.id && other.peer_ur_ls.iter().any(|url| wanted.contains(url))) {
         return Err(Status::new(Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
     }
-    if !wanted.iter().all(|url| told.contains(url)) || !told.iter().all(|url| wanted.contains(url)) {
+    if !wanted.iter().all(|url| advertised.contains(url)) || !advertised.iter().all(|url| wanted.contains(url)) {
         return Err(Status::new(
             Code::FailedPrecondition,
             format!(
                 "netsy: MemberUpdate: {} advertises its own addresses, currently {}: set NETSY_ADVERTISE_PEER (and \
                  NETSY_ADVERTISE_CLIENT) and restart it",
                 member.name,
-                told.join(", ")
+                advertised.join(", ")
             ),
         ));
     }

@@ -183,7 +183,7 @@ impl Service {
             Box::pin(self.await_first_catch_up(cx.deadline)).await?;
         }
 
-        let auth_generation_before = self.node.auth_generation();
+        let records_generation_before = self.node.auth_generation();
         let reads_data = request.reads_data();
         let access = self.checks_access().then(|| Access::of(&request));
         if let Some(access) = &access {
@@ -205,8 +205,9 @@ impl Service {
             other => self.execute_other_boxed(cx, other).await,
         }?;
 
-        // A read may have seen a later state than the one that authorized it.
-        if reads_data && self.node.auth_generation() != auth_generation_before {
+        // A read may have seen a later state than the one that authorized it. The generation changes with any system
+        // record, so also when a migration copies keys.
+        if reads_data && self.node.auth_generation() != records_generation_before {
             self.check_not_copied(migration_copies_before)?;
             self.reauthorize(cx, access.as_ref())?;
         }

@@ -66,14 +66,14 @@ pub(crate) async fn watch(
     let request: HealthCheckRequest = requests.single().await?;
 
     let mut stalls = service.node.watch_stall();
-    let mut sent = None;
+    let mut last_sent = None;
     loop {
-        let is_last = service.is_draining();
-        let now = if request.service.is_empty() { serving(service) } else { ServingStatus::ServiceUnknown };
-        if sent.replace(now) != Some(now) {
-            sink.send_body(Body::of(&health_response(now))).await?;
+        let is_draining = service.is_draining();
+        let state = if request.service.is_empty() { serving(service) } else { ServingStatus::ServiceUnknown };
+        if last_sent.replace(state) != Some(state) {
+            sink.send_body(Body::of(&health_response(state))).await?;
         }
-        if is_last {
+        if is_draining {
             return Err(server_stopped());
         }
 

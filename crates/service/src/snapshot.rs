@@ -58,7 +58,7 @@ pub(crate) async fn snapshot(
     let state = until(cx.deadline, timed_out, service.node.export_state()).await?.map_err(status)?;
     // Permissions may have changed while the export waited.
     Access::Root.check(&service.node, &state.auth, &cx.caller)?;
-    migration::check_serves(state.migration(), migration::copies(state.migration()))?;
+    migration::check_serves(state.migration(), migration::copy_count(state.migration()))?;
 
     let (blobs, mut ready) = mpsc::channel(BLOBS_AHEAD);
     let writing = tokio::task::spawn_blocking(move || {

@@ -158,11 +158,13 @@ async fn change_of(service: &Service, request: Request) -> Result<AuthChange, St
             AuthChange::AddUser { name: add.name, password_hash }
         }
         Request::UserChangePassword(change) => {
-            let password_hash = match (change.password.is_empty(), change.hashed_password.is_empty()) {
-                (false, _) => passwords.hash(change.password).await?,
-                (true, false) => passwords.import(&change.hashed_password)?,
+            let password_hash = if !change.password.is_empty() {
+                passwords.hash(change.password).await?
+            } else if !change.hashed_password.is_empty() {
+                passwords.import(&change.hashed_password)?
+            } else {
                 // As in etcd, no password matches from now on.
-                (true, true) => String::new(),
+                String::new()
             };
             AuthChange::SetPassword { name: change.name, password_hash }
         }

@@ -84,15 +84,16 @@ impl Tokens {
     }
 
     fn verify_at(&self, token: &[u8], auth: &AuthState, trust: &impl Trust, now: u64) -> Option<Caller> {
-        let extend =
+        // Each use extends a simple token, but not a JWT.
+        let expiry_after_use =
             |expires: u64| if self.jwt.is_some() { expires } else { now.saturating_add(self.simple_ttl.as_secs()) };
-        if let Some(known) = self.verified.lock().get_mut(token) {
-            let has_expired = now > known.expires;
+        if let Some(cached) = self.verified.lock().get_mut(token) {
+            let has_expired = now > cached.expires;
             if has_expired {
                 return None;
             }
-            known.expires = extend(known.expires);
-            return Some(known.caller.clone());
+            cached.expires = expiry_after_use(cached.expires);
+            return Some(cached.caller.clone());
         }
 
         if !auth.is_enabled() {
@@ -117,11 +118,11 @@ impl Tokens {
         let mut verified = self.verified.lock();
         if verified.len() >= REMEMBERED_MAX {
             // Keeps the half that expires last, so that this runs rarely.
-            let mut expiries: Vec<u64> = verified.values().map(|known| known.expires).collect();
+            let mut expiries: Vec<u64> = verified.values().map(|cached| cached.expires).collect();
             let median = *expiries.select_nth_unstable(REMEMBERED_MAX / 2).1;
-            verified.retain(|_, known| known.expires > median);
+            verified.retain(|_, cached| cached.expires > median);
         }
-        verified.insert(token.into(), Verified { caller: caller.clone(), expires: extend(expires) });
+        verified.insert(token.into(), Verified { caller: caller.clone(), expires: expiry_after_use(expires) });
         Some(caller)
     }
 }

@@ -83,7 +83,7 @@ pub(crate) async fn observe(
     let LeaderRequest { name } = requests.single().await?;
     service.metrics.received(Rpc::Observe);
 
-    let mut sent = None;
+    let mut last_sent = None;
     loop {
         let mut current = leader_at(service, cx, &name, None).await?;
         let RangeRequest { key, range_end, .. } = queue_end(&name, SortOrder::Ascend);
@@ -92,10 +92,10 @@ pub(crate) async fn observe(
 
         // Ends when a compaction has overtaken the stream, which then starts again from the current leader.
         loop {
-            if current.kv.is_some() && current.kv != sent {
+            if current.kv.is_some() && current.kv != last_sent {
                 responses.send_body(Body::of(&current)).await?;
                 service.metrics.sent(Rpc::Observe);
-                sent = current.kv;
+                last_sent = current.kv;
             }
 
             let revision = tokio::select! {
@@ -108,7 +108,7 @@ pub(crate) async fn observe(
 
             current = match leader_at(service, cx, &name, Some(revision)).await {
                 Err(status) if status.code == Code::OutOfRange => break,
-                found => found?,
+                outcome => outcome?,
             };
         }
     }

@@ -78,6 +78,7 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
+    /// Joins the queue, and replies once the key is first. If the wait fails or the caller is gone, leaves the queue.
     async fn run(&self, lease: i64, value: Option<Bytes>, mut reply: Reply) {
         let mut ticket = match self.join(lease, value, &reply).await {
             Ok(ticket) => ticket,
@@ -98,19 +99,19 @@ impl Call<'_> {
             () = self.service.dismissing_clients() => Err(server_stopped()),
         };
 
-        let left = match outcome {
+        let leave_outcome = match outcome {
             Ok(header) => match reply.send(Ok((ticket.clone(), header))) {
                 Ok(()) => return,
                 Err(_) => self.leave(&ticket).await,
             },
             // The key goes first, because the server may exit once the client has its response.
             Err(status) => {
-                let left = self.leave(&ticket).await;
+                let leave_outcome = self.leave(&ticket).await;
                 drop(reply.send(Err(status)));
-                left
+                leave_outcome
             }
         };
-        if let Err(status) = self.retry_leave(&ticket, left).await {
+        if let Err(status) = self.retry_leave(&ticket, leave_outcome).await {
             tracing::debug!(%status, lease = ticket.lease, "an abandoned lock request stays queued until its lease ends");
         }
     }
@@ -138,7 +139,7 @@ impl Call<'_> {
             if reply.is_closed() || is_overdue {
                 return Err(cancelled());
             }
-            let revision = found(&created, 0)?.ok_or_else(|| wrong_outcome("lock"))?.create_revision;
+            let revision = key_read_by(&created, 0)?.ok_or_else(|| wrong_outcome("lock"))?.create_revision;
             let mut ticket = Ticket { key: key.clone(), lease, revision, claimed_at: 0, may_be_held: true };
             if self.claim(&mut ticket, value.clone()).await?.succeeded {
                 return Ok(ticket);
@@ -159,7 +160,7 @@ impl Call<'_> {
         let claimed = self.with_predecessor(ticket, Operation::RequestPut(put)).await?;
         if claimed.succeeded {
             ticket.claimed_at = revision_of(&claimed);
-            ticket.may_be_held = found(&claimed, 0)?.is_none();
+            ticket.may_be_held = key_read_by(&claimed, 0)?.is_none();
         }
         Ok(claimed)
     }
@@ -188,8 +189,8 @@ impl Call<'_> {
     /// Returns the key before the ticket's. If there is none, this call owns its key as of the header's revision.
     async fn try_take(&self, ticket: &mut Ticket) -> Result<(ResponseHeader, Option<Bytes>), Status> {
         let read = still_queued(self.with_predecessor(ticket, get(&ticket.key)).await?)?;
-        let predecessor = found(&read, 0)?.map(|kv| kv.key.clone());
-        let is_owner = found(&read, 1)?.is_some_and(|kv| kv.mod_revision == ticket.claimed_at);
+        let predecessor = key_read_by(&read, 0)?.map(|kv| kv.key.clone());
+        let is_owner = key_read_by(&read, 1)?.is_some_and(|kv| kv.mod_revision == ticket.claimed_at);
         if predecessor.is_some() || is_owner {
             return Ok((read.header.unwrap_or_default(), predecessor));
         }
@@ -211,17 +212,17 @@ impl Call<'_> {
     }
 
     /// Repeats an attempt to leave that found the cluster unavailable, because the key would block the queue.
-    async fn retry_leave(&self, ticket: &Ticket, mut left: Result<(), Status>) -> Result<(), Status> {
+    async fn retry_leave(&self, ticket: &Ticket, mut leave_outcome: Result<(), Status>) -> Result<(), Status> {
         let deadline = Instant::now() + LEAVE_TIMEOUT;
         let is_transient = |status: &Status| matches!(status.code, Code::Unavailable | Code::ResourceExhausted);
-        while left.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
+        while leave_outcome.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
             tokio::select! {
                 biased;
                 () = self.service.draining() => break,
-                () = tokio::time::sleep(LEAVE_PAUSE) => left = self.leave(ticket).await,
+                () = tokio::time::sleep(LEAVE_PAUSE) => leave_outcome = self.leave(ticket).await,
             }
         }
-        left
+        leave_outcome
     }
 
     /// If the ticket's key is still queued, reads the key before it and then runs `operation`.
@@ -250,7 +251,7 @@ fn still_queued(response: TxnResponse) -> Result<TxnResponse, Status> {
 }
 
 /// The key that a transaction's range at index `at` has found.
-fn found(response: &TxnResponse, at: usize) -> Result<Option<&KeyValue>, Status> {
+fn key_read_by(response: &TxnResponse, at: usize) -> Result<Option<&KeyValue>, Status> {
     match response.responses.get(at).and_then(|op| op.response.as_ref()) {
         Some(Response::ResponseRange(RangeResponse { kvs, .. })) => Ok(kvs.first()),
         _ => Err(wrong_outcome("lock")),

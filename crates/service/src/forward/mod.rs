@@ -66,6 +66,7 @@ fn unavailable(why: Unavailable) -> Status {
 pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope: Envelope) -> Result<Body, Status> {
     let Envelope { request, encoded: body } = envelope;
     let rpc = request.rpc();
+    // A replica keeps only the encoded request, and decodes it again if it becomes Primary.
     let (mut decoded, _permit, result_bytes) = if service.node.is_primary() {
         (Some(request), None, 0)
     } else {
@@ -73,13 +74,14 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
         (None, permit, result_bytes)
     };
 
-    let mut forwarded: Option<ForwardedWrite<'_>> = None;
+    let mut write_metrics: Option<ForwardedWrite<'_>> = None;
     loop {
+        // The node that could not serve this attempt.
         let stale_primary;
         if service.node.is_primary() {
             // Local execution records its own metrics.
-            if let Some(forwarded) = forwarded.take() {
-                forwarded.forget();
+            if let Some(write_metrics) = write_metrics.take() {
+                write_metrics.forget();
             }
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
@@ -90,11 +92,11 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
                 outcome => return outcome,
             }
         } else if let Some(primary) = service.node.other_primary() {
-            forwarded = forwarded.or_else(|| ForwardedWrite::begin(service, cx, rpc));
+            write_metrics = write_metrics.or_else(|| ForwardedWrite::begin(service, cx, rpc));
             match forward_to_primary(service, cx, rpc, body.clone(), &primary, result_bytes).await {
                 ForwardOutcome::Done(outcome) => {
-                    if let Some(forwarded) = forwarded {
-                        forwarded.finish(&outcome);
+                    if let Some(write_metrics) = write_metrics {
+                        write_metrics.finish(&outcome);
                     }
                     return outcome;
                 }
@@ -104,7 +106,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             // This node may still appear to be Primary for a moment after its term has ended.
             stale_primary = service.node.identity().node_id.clone();
         }
-        forwarded = forwarded.or_else(|| ForwardedWrite::begin(service, cx, rpc));
+        write_metrics = write_metrics.or_else(|| ForwardedWrite::begin(service, cx, rpc));
 
         if cx.require_leader && !service.has_leader() {
             return Err(no_leader());

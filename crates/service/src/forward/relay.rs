@@ -67,7 +67,7 @@ pub(super) async fn forward_to_primary(
     primary: &NodeId,
     result_bytes: usize,
 ) -> ForwardOutcome {
-    let (body, physical) = match rpc {
+    let (body, physical_revision) = match rpc {
         Rpc::Compact => match only_logical(body) {
             Ok(split) => split,
             Err(status) => return ForwardOutcome::Done(Err(status)),
@@ -77,13 +77,13 @@ pub(super) async fn forward_to_primary(
     };
     let attempt = send(service, cx, rpc, body, primary, result_bytes).await;
 
-    let compacted = match &attempt {
+    let is_compacted = match &attempt {
         ForwardOutcome::Done(Ok(_)) => true,
         ForwardOutcome::Done(Err(status)) => StatusCause::of(status) == StatusCause::Compacted,
         ForwardOutcome::Retry => false,
     };
-    if compacted
-        && let Some(revision) = physical
+    if is_compacted
+        && let Some(revision) = physical_revision
         && let Err(error) = service.node.compact_wait(revision).await
     {
         return ForwardOutcome::Done(Err(status(error)));
@@ -139,12 +139,12 @@ async fn send(
         trace: span.as_ref().map(Span::headers).unwrap_or_default(),
     });
 
-    let target = is_idempotent(rpc).then(|| primary.clone());
+    let sent_to = is_idempotent(rpc).then(|| primary.clone());
     let outcome = tokio::select! {
         biased;
         outcome = service.node.forward(primary, request) => outcome,
         // An unresponsive Primary may have stalled, so retry an idempotent request as soon as another is elected.
-        () = service.node.leader_changed(&target), if target.is_some() => return ForwardOutcome::Retry,
+        () = service.node.leader_changed(&sent_to), if sent_to.is_some() => return ForwardOutcome::Retry,
     };
     drop(span);
 
@@ -184,12 +184,13 @@ async fn adopt_response(
     rest: Vec<Bytes>,
     mut reservation: Reservation,
 ) -> Result<Body, Status> {
-    let (begin, revision) = match rpc {
+    let (begin, revision_to_await) = match rpc {
         // Operator responses have no header.
         _ if is_operator_rpc(rpc) => (begin, None),
         // The TTL is already running, so do not delay the client until this node has caught up.
         Rpc::LeaseKeepAlive => {
-            (with_own_header(begin, service.node.identity().member_id(), service.node.revision_now())?.0, None)
+            let (begin, _) = with_own_header(begin, service.node.identity().member_id(), service.node.revision_now())?;
+            (begin, None)
         }
         _ => with_own_header(begin, service.node.identity().member_id(), Revision(i64::MAX))?,
     };
@@ -199,13 +200,13 @@ async fn adopt_response(
     let adopted = service.node.response_budget().adopt(&mut reservation, length);
     until(cx.deadline, timed_out, adopted).await?.map_err(|_| timed_out())?;
 
-    if let Some(revision) = revision {
+    if let Some(revision) = revision_to_await {
         // Ignore a timeout or a shutdown: the write is committed regardless.
-        let latest = cx.deadline.min(Instant::now() + CATCH_UP_MAX);
+        let catch_up_deadline = cx.deadline.min(Instant::now() + CATCH_UP_MAX);
         let _ = if changes_more_than_keys(rpc) {
-            until(latest, timed_out, service.node.read_index().boxed()).await
+            until(catch_up_deadline, timed_out, service.node.read_index().boxed()).await
         } else {
-            until(latest, timed_out, service.node.wait_revision(revision)).await
+            until(catch_up_deadline, timed_out, service.node.wait_revision(revision)).await
         };
     }
 

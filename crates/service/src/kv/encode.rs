@@ -105,7 +105,7 @@ impl LazyMessage {
 
     /// The encoded fields, without a prefix.
     pub(super) fn into_fields(self) -> impl Iterator<Item = Bytes> + Send + 'static {
-        Pieces { segments: self.segments, out: PieceBuffer::take(), own: None }
+        Pieces { segments: self.segments, out: PieceBuffer::take(), large_value: None }
     }
 
     /// Fails if the message is too long for gRPC.
@@ -113,7 +113,8 @@ impl LazyMessage {
         check_length(self.length)?;
         let mut out = PieceBuffer::take();
         put_prefix(out.bytes(), self.length);
-        Ok(Body::long(Pieces { segments: self.segments, out, own: None }, PREFIX_BYTES + self.length, reservation))
+        let pieces = Pieces { segments: self.segments, out, large_value: None };
+        Ok(Body::long(pieces, PREFIX_BYTES + self.length, reservation))
     }
 }
 
@@ -121,7 +122,7 @@ struct Pieces {
     segments: VecDeque<Segment>,
     out: PieceBuffer,
     /// A large value to send next, and its key-value for the fields that follow it.
-    own: Option<(Bytes, KvRef)>,
+    large_value: Option<(Bytes, KvRef)>,
 }
 
 impl Pieces {
@@ -134,7 +135,7 @@ impl Iterator for Pieces {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        if let Some((value, kv)) = self.own.take() {
+        if let Some((value, kv)) = self.large_value.take() {
             fields_of(&kv).put_tail(self.out.bytes());
             return Some(value);
         }
@@ -157,7 +158,7 @@ impl Iterator for Pieces {
             put_kv_head(field, &kv, out);
             match &kv.value {
                 ValueRef::Here(value) if value.len() >= OWN_PIECE_BYTES => {
-                    self.own = Some((value.clone(), kv));
+                    self.large_value = Some((value.clone(), kv));
                     return Some(self.take_piece());
                 }
                 _ => out.put_slice(value_of(&kv)),

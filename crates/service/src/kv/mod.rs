@@ -91,18 +91,15 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
         let serializable = netsy_mvcc::all_serializable(&request);
         let compares = request.compare.len();
         let flow = cx.flow();
-        let (((result, revision), reservation), slot) = if has_long_range(&request) {
+        let (read, slot) = if has_long_range(&request) {
             long_read(service, cx, serializable, async move { node.read_txn_reserved(&request, true, flow).await })
                 .boxed()
                 .await?
         } else {
-            (
-                until(cx.deadline, timed_out, node.read_txn_reserved(&request, serializable, flow))
-                    .await?
-                    .map_err(status)?,
-                None,
-            )
+            let read = until(cx.deadline, timed_out, node.read_txn_reserved(&request, serializable, flow)).await?;
+            (read.map_err(status)?, None)
         };
+        let ((result, revision), reservation) = read;
 
         timing.ended(true);
         service.node.metrics().etcd.operations.read_txn(compares, &result);

@@ -51,6 +51,7 @@ pub(crate) async fn range_stream(
     outcome
 }
 
+/// Authorizes the range and sends it. Permissions and the migration are checked again for each slice.
 async fn send_slices(
     service: &Service,
     cx: &RequestContext,
@@ -68,7 +69,7 @@ async fn send_slices(
         service.authorize(cx, &access).await?;
     }
 
-    let copies = service.node.migration_copies();
+    let migration_copies_before = service.node.migration_copies();
     migration::proxy::before_read(service, cx, request.serializable, request.revision).await?;
 
     // Bounds the connection's long responses; see `long_read`.
@@ -83,7 +84,7 @@ async fn send_slices(
         }
         let read = while_connected(sink, service.node.range_reserved(&request, true, cx.flow())).await?;
         let (result, reservation) = read.loaded().map_err(status)?;
-        service.check_not_copied(copies)?;
+        service.check_not_copied(migration_copies_before)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
 
         let header = Some(service.header_at(result.header_revision, service.node.term()));
@@ -97,22 +98,22 @@ async fn send_slices(
     let pages = service.node.range_pages(request, FIRST_KEYS);
     let mut pages = until(deadline, timed_out, pages).await?.map_err(status)?;
 
-    let mut keys = FIRST_KEYS;
+    let mut slice_keys = FIRST_KEYS;
     let mut reservation = cx.reservation();
-    let mut compacted = None;
+    let mut compacted_since = None;
     // No read-ahead: the next slice could wait for the memory that the unsent one holds.
-    while let Some(mut slice) = while_connected(sink, pages.next_reserved(keys, &mut reservation)).await? {
-        service.check_not_copied(copies)?;
+    while let Some(mut slice) = while_connected(sink, pages.next_reserved(slice_keys, &mut reservation)).await? {
+        service.check_not_copied(migration_copies_before)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
 
-        keys = next_keys(keys, &slice, service.request_bytes_max);
-        let header = if !pages.is_finished() {
-            // Only the last message carries the header, `more` and `count`.
+        slice_keys = next_keys(slice_keys, &slice, service.request_bytes_max);
+        // Only the last message carries the header, `more` and `count`.
+        let header = if pages.is_finished() {
+            Some(service.header_at(slice.header_revision, service.node.term()))
+        } else {
             slice.more = false;
             slice.count = 0;
             None
-        } else {
-            Some(service.header_at(slice.header_revision, service.node.term()))
         };
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, slice));
         let body = message.into_body(reservation.take())?;
@@ -126,9 +127,9 @@ async fn send_slices(
                 sent = &mut sending => break sent?,
                 () = tokio::time::sleep(COMPACTION_CHECK_INTERVAL) => {}
             }
-            fail_if_compacted(&pages, &mut compacted)?;
+            fail_if_compacted(&pages, &mut compacted_since)?;
         }
-        fail_if_compacted(&pages, &mut compacted)?;
+        fail_if_compacted(&pages, &mut compacted_since)?;
         service.metrics.sent(Rpc::RangeStream);
     }
 

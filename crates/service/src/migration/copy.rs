@@ -56,10 +56,10 @@ impl Follower<'_> {
         self.shared.report("copy", Ok(()));
         self.commit(vec![Step::Grant(take(&mut image.leases))]).await?;
 
-        let own = self.node.export_state().await?;
+        let local = self.node.export_state().await?;
         let (batches, mut ready) = mpsc::channel(1);
-        let is_first = own.revision.0 == 1;
-        let reading = blocking(move || read_batches(&image, own, &batches).map(|()| image));
+        let is_first_copy = local.revision.0 == 1;
+        let reading = blocking(move || read_batches(&image, local, &batches).map(|()| image));
         while let Some(batch) = ready.recv().await {
             self.commit(batch).await?;
         }
@@ -69,11 +69,11 @@ impl Follower<'_> {
         let auth = Step::Auth(take(&mut image.records));
 
         // etcd may have been restored since the earlier part was copied.
-        if is_first {
+        if is_first_copy {
             drop(image);
         } else {
-            let own = self.node.export_state().await?;
-            if let Some(difference) = blocking(move || image.difference(&own)).await? {
+            let local = self.node.export_state().await?;
+            if let Some(difference) = blocking(move || image.difference(&local)).await? {
                 return Err(MigrationError::Diverged(format!("{difference}; start again on an empty bucket")));
             }
         }
@@ -103,7 +103,7 @@ impl Follower<'_> {
     /// Fails unless both sides have the same keys. Users and lease TTLs are brought up to date instead.
     pub(super) async fn compare(&self) -> Result<(), MigrationError> {
         // Taken first, so that no compaction deletes the snapshot's revision.
-        let mut own = self.node.export_state().await?;
+        let mut local = self.node.export_state().await?;
         let (mut image, file) = self.download().await?;
         let leases = take(&mut image.leases);
         let records = take(&mut image.records);
@@ -115,9 +115,9 @@ impl Follower<'_> {
                 image.revision
             ));
         };
-        caught_up.and(own.extend().await)?;
+        caught_up.and(local.extend().await)?;
 
-        if let Some(difference) = blocking(move || image.difference(&own)).await? {
+        if let Some(difference) = blocking(move || image.difference(&local)).await? {
             return Err(MigrationError::Diverged(format!(
                 "{difference}; check etcd with `etcdctl endpoint hashkv --cluster`, and start again on an empty bucket"
             )));
@@ -127,7 +127,7 @@ impl Follower<'_> {
         file.free().await;
 
         for (id, ttl_seconds) in leases {
-            self.shared.grants.note(id, ttl_seconds);
+            self.shared.grants.record(id, ttl_seconds);
         }
         self.commit(vec![Step::Auth(records)]).await?;
         self.shared.auth_is_stale.store(false, Ordering::Relaxed);
@@ -159,11 +159,11 @@ impl Follower<'_> {
     }
 }
 
-fn read_batches(image: &EtcdImage, own: StateExport, batches: &mpsc::Sender<Vec<Step>>) -> io::Result<()> {
+fn read_batches(image: &EtcdImage, local: StateExport, batches: &mpsc::Sender<Vec<Step>>) -> io::Result<()> {
     let send = |batch| batches.blocking_send(batch).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
     let mut batch = vec![];
     let mut bytes = 0;
-    image.revisions_after(own, |revision, changes| {
+    image.revisions_after(local, |revision, changes| {
         bytes += changes.iter().map(|change| change.payload_bytes()).sum::<usize>();
         batch.push(Step::Revision(revision, changes));
         if bytes >= BATCH_BYTES || batch.len() >= BATCH_REVISIONS {

@@ -84,9 +84,9 @@ impl Etcd {
 
     /// etcd's current revision, by a linearizable read at revision `at`, or 0 for the newest.
     pub(super) async fn revision(&self, member: &Member, at: i64) -> Result<Revision, Failure> {
-        let own = self.node.revision().0;
+        let local = self.node.revision().0;
         let mut header = member.probe(at, false).await?;
-        if header.revision < own {
+        if header.revision < local {
             // A member that was paused can serve one stale read, which must not end the migration.
             header = member.probe(at, false).await?;
         }
@@ -99,9 +99,9 @@ impl Etcd {
             )));
         }
 
-        if header.revision < own {
+        if header.revision < local {
             let why = format!(
-                "etcd is at revision {}, behind netsy's {own}, so one of them was restored or recovered: start again on \
+                "etcd is at revision {}, behind netsy's {local}, so one of them was restored or recovered: start again on \
                  an empty bucket",
                 header.revision
             );

@@ -40,7 +40,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     let shared = &service.migrator;
     shared.report_problems_to(node);
 
-    let lead = async {
+    let lead_while_primary = async {
         loop {
             until_record(node, Migration::is_pending).await;
             if let Some((term, ended)) = node.leadership() {
@@ -63,7 +63,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         biased;
         _ = node.ended() => {}
         () = log_states(node) => {}
-        () = lead => {}
+        () = lead_while_primary => {}
     }
 }
 
@@ -233,9 +233,10 @@ impl Follower<'_> {
 
         let member = self.etcd.member().await?;
         for alarm in member.alarms().await? {
+            let is_foreign_fence = alarm.alarm() == AlarmType::Corrupt && !record.owns(alarm.member_id);
             if record.has_abandoned(alarm.member_id) {
                 member.set_fence(alarm.member_id, AlarmAction::Deactivate).await?;
-            } else if alarm.alarm() == AlarmType::Corrupt && !record.owns(alarm.member_id) && !is_aborted {
+            } else if is_foreign_fence && !is_aborted {
                 let id = alarm.member_id;
                 self.abort(format!(
                     "etcd has a CORRUPT alarm of member {id:x}: it is damaged, or another cluster has taken over"

@@ -54,16 +54,16 @@ impl EtcdImage {
         Ok(Self { revision, compact_revision, leases, records, keys, file, progress: progress.clone() })
     }
 
-    /// Visits the revisions that bring `own` up to this snapshot, in order. The last may have no changes.
+    /// Visits the revisions that bring `local` up to this snapshot, in order. The last may have no changes.
     pub fn revisions_after(
         &self,
-        own: StateExport,
+        local: StateExport,
         mut visit: impl FnMut(Revision, Vec<Mutation>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut current = own.revision.next();
-        let mut changes = self.outdated_keys(&own)?;
+        let mut current = local.revision.next();
+        let mut changes = self.outdated_keys(&local)?;
         // It keeps compacted rows from being deleted.
-        drop(own);
+        drop(local);
 
         self.progress.begin("copying keys");
         self.file.for_each(&mut |revision, _, mutation| {
@@ -85,30 +85,30 @@ impl EtcdImage {
         visit(self.revision, vec![])
     }
 
-    /// Deletes for the keys of `own` whose next change etcd may have compacted. Compaction removes a key's oldest rows
-    /// first, so no change is missing if the snapshot has any row of the key up to the revision after `own`.
-    fn outdated_keys(&self, own: &StateExport) -> io::Result<Vec<Mutation>> {
+    /// Deletes for the keys of `local` whose next change etcd may have compacted. Compaction removes a key's oldest
+    /// rows first, so no change is missing if the snapshot has any row of the key up to the revision after `local`.
+    fn outdated_keys(&self, local: &StateExport) -> io::Result<Vec<Mutation>> {
         let mut deletes = vec![];
-        if own.revision >= self.compact_revision || own.revision == Revision(1) {
+        if local.revision >= self.compact_revision || local.revision == Revision(1) {
             return Ok(deletes);
         }
 
-        let mut complete = vec![];
+        let mut keys_without_gap = vec![];
         self.file.for_each(&mut |revision, _, mutation| {
             if let Mutation::Put { key, .. } | Mutation::Delete { key } = &mutation
                 && mutation.is_key_change()
-                && revision <= own.revision.next()
+                && revision <= local.revision.next()
             {
-                complete.push(xxh3_128(key));
+                keys_without_gap.push(xxh3_128(key));
             }
             Ok(())
         })?;
-        complete.sort_unstable();
+        keys_without_gap.sort_unstable();
 
-        own.for_each_key(|change| {
+        local.for_each_key(|change| {
             if let RowMutation::Put { key, .. } = change.what
-                && own.is_live_at(&change, own.revision)
-                && complete.binary_search(&xxh3_128(key)).is_err()
+                && local.is_live_at(&change, local.revision)
+                && keys_without_gap.binary_search(&xxh3_128(key)).is_err()
             {
                 deletes.push(Mutation::Delete { key: Bytes::copy_from_slice(key) });
             }
@@ -117,16 +117,16 @@ impl EtcdImage {
         Ok(deletes)
     }
 
-    /// Compares the keys at this snapshot's revision, which `own` must have. A key is described by its revision,
+    /// Compares the keys at this snapshot's revision, which `local` must have. A key is described by its revision,
     /// because the result is logged.
-    pub fn difference(mut self, own: &StateExport) -> io::Result<Option<String>> {
+    pub fn difference(mut self, local: &StateExport) -> io::Result<Option<String>> {
         self.progress.begin("comparing keys");
 
         let mut count = 0;
-        let mut first = None;
-        own.for_each_value(|change| {
+        let mut first_difference = None;
+        local.for_each_value(|change| {
             if let RowMutation::Put { key, create_revision, version, lease, value, .. } = change.what
-                && own.is_live_at(&change, self.revision)
+                && local.is_live_at(&change, self.revision)
             {
                 let value = value.unwrap_or_default();
                 self.progress.add(key.len() + value.len());
@@ -138,13 +138,13 @@ impl EtcdImage {
                     None => "is missing in etcd",
                 };
                 count += 1;
-                first.get_or_insert((change.revision, how));
+                first_difference.get_or_insert((change.revision, how));
             }
             Ok(())
         })?;
 
-        let missing = self.keys.values().map(|(revision, _)| (*revision, "is missing in netsy")).min();
-        Ok(first.or(missing).map(|(revision, how)| {
+        let first_missing = self.keys.values().map(|(revision, _)| (*revision, "is missing in netsy")).min();
+        Ok(first_difference.or(first_missing).map(|(revision, how)| {
             let at = self.revision;
             let count = count + self.keys.len();
             format!("etcd and netsy differ in {count} of their keys at revision {at}: one with mod revision {revision} {how}")

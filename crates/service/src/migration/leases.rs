@@ -23,7 +23,7 @@ const GRANT_TIME_MAX: Duration = Duration::from_secs(15);
 pub(super) struct RecentGrants(Mutex<BTreeMap<(LeaseId, i64), Instant>>);
 
 impl RecentGrants {
-    pub(super) fn note(&self, id: LeaseId, ttl_seconds: i64) {
+    pub(super) fn record(&self, id: LeaseId, ttl_seconds: i64) {
         self.0.lock().insert((id, ttl_seconds), Instant::now());
     }
 

@@ -117,8 +117,8 @@ pub(crate) fn check_serves(migration: Option<&Arc<Migration>>, copies: u32) -> R
     }
 }
 
-/// The number to pass to [`check_serves`] later.
-pub(crate) fn copies(migration: Option<&Arc<Migration>>) -> u32 {
+/// The record's count of copies from etcd, to pass to [`check_serves`] later.
+pub(crate) fn copy_count(migration: Option<&Arc<Migration>>) -> u32 {
     migration.map_or(0, |migration| migration.copies)
 }
 

@@ -12,7 +12,7 @@ use crate::errors::{status, timed_out};
 use crate::operator::{change_is_late, declined};
 use crate::status::Status;
 use netsy_api::ids::Term;
-use netsy_api::operator::migrate_request::{Action, Cutover};
+use netsy_api::operator::migrate_request::Action;
 use netsy_api::operator::{CheckCutoverRequest, CutoverCheck, MigrateRequest, MigrationView};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
@@ -81,7 +81,7 @@ pub(crate) async fn check_cutover(
         check.warnings = until(cx.deadline, timed_out, warnings(node, &record)).await?;
     }
     if let Some(options) = request.start {
-        request_cutover(service, &record, options, true).map_err(declined)?;
+        request_cutover(service, &record, Requested { options, is_dry_run: true }).map_err(declined)?;
     }
 
     // Read first: once it is false, the outcome is there.
@@ -106,7 +106,9 @@ pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: Mig
             )),
             (Action::Follow(options), record) => follow(node, term, record, options.endpoints).await,
             (_, None) => refuse(NOT_FOLLOWING),
-            (Action::Cutover(options), Some(record)) => request_cutover(service, &record, options, false),
+            (Action::Cutover(options), Some(record)) => {
+                request_cutover(service, &record, Requested { options, is_dry_run: false })
+            }
             (Action::Abort(_), Some(record)) => {
                 let aborted =
                     Migration { reason: "an operator aborted it".to_owned(), ..record.entering(State::Aborted) };
@@ -149,31 +151,24 @@ async fn follow(
     Ok(node.mirror(term, vec![Step::Transition { from, to }]).await?)
 }
 
-fn request_cutover(
-    service: &Service,
-    record: &Migration,
-    options: Cutover,
-    is_dry_run: bool,
-) -> Result<(), MigrationError> {
+fn request_cutover(service: &Service, record: &Migration, requested: Requested) -> Result<(), MigrationError> {
     if let Some(why) = record.refusal() {
         return refuse(why);
     }
-    if options.metrics_urls.len() > URLS_MAX {
-        return refuse(format!(
-            "--metrics-from has {} URLs: name each of etcd's members once",
-            options.metrics_urls.len()
-        ));
+    let url_count = requested.options.metrics_urls.len();
+    if url_count > URLS_MAX {
+        return refuse(format!("--metrics-from has {url_count} URLs: name each of etcd's members once"));
     }
 
     let is_new = service.migrator.cutover.send_if_modified(|running| {
         let is_new = running.is_none();
         if is_new {
-            if is_dry_run {
+            if requested.is_dry_run {
                 *service.migrator.dry_run.lock() = None;
             } else {
                 service.migrator.cutover_failure.lock().clear();
             }
-            *running = Some(Requested { options, is_dry_run });
+            *running = Some(requested);
         }
         is_new
     });

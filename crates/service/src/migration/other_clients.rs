@@ -48,7 +48,7 @@ enum PageError {
 pub(super) struct Census {
     started: BTreeMap<String, u64>,
     handled: BTreeMap<String, u64>,
-    own: BTreeMap<String, u64>,
+    sent_by_netsy: BTreeMap<String, u64>,
     members: BTreeSet<u64>,
     /// The sum of the members' start times, which shows that a counter began again.
     start_times: f64,
@@ -64,16 +64,16 @@ impl Census {
             let scrapes = try_join_all(urls.iter().map(|url| prepare(url, "metrics"))).await?;
             let paused = async {
                 let _none_in_flight = etcd.traffic.gate.write().await;
-                let own = etcd.traffic.sent.lock().clone();
-                (own, try_join_all(scrapes).await)
+                let sent_by_netsy = etcd.traffic.sent.lock().clone();
+                (sent_by_netsy, try_join_all(scrapes).await)
             };
-            let Ok((own, responses)) = tokio::time::timeout(pause_max, paused).await else {
+            let Ok((sent_by_netsy, responses)) = tokio::time::timeout(pause_max, paused).await else {
                 return refuse(format!("etcd's metrics took more than {pause_max:?}, which is --max-pause"));
             };
 
             // etcd has read its counters before it sends the headers.
             let pages = try_join_all(responses?.into_iter().map(read_page)).await;
-            let mut census = Self { own, ..Self::default() };
+            let mut census = Self { sent_by_netsy, ..Self::default() };
             urls.iter()
                 .zip(pages?)
                 .try_for_each(|(url, page)| census.add(&page).or_else(|why| refuse(format!("{url}: {why}"))))?;
@@ -98,6 +98,7 @@ impl Census {
             return Err(PageError::NoCounters);
         }
 
+        // Two URLs may name the same member.
         if !self.members.insert(id) {
             return Ok(());
         }
@@ -136,7 +137,8 @@ impl Census {
         if self.start_times != before.start_times {
             return refuse("a member of etcd restarted while its clients were counted: try again");
         }
-        let foreign = |census: &Self, method: &str| count(&census.started, method) - count(&census.own, method);
+        let foreign =
+            |census: &Self, method: &str| count(&census.started, method) - count(&census.sent_by_netsy, method);
         let open = |census: &Self, method: &str| {
             count(&census.started, method) - count(&census.handled, method) - i64::from(method == "Watch")
         };
@@ -213,7 +215,7 @@ mod tests {
              grpc_server_started_total{{grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\"}} {watches}\n\
              grpc_server_handled_total{{grpc_code=\"Canceled\",grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\"}} 4\n"
         );
-        let mut census = Census { own: [("Put".to_owned(), own_puts)].into(), ..Census::default() };
+        let mut census = Census { sent_by_netsy: [("Put".to_owned(), own_puts)].into(), ..Census::default() };
         // Two URLs of one member.
         assert_eq!([census.add(&page), census.add(&page)], [Ok(()); 2]);
         census

@@ -82,7 +82,7 @@ async fn catch_up(service: &Service, at: i64) -> Result<(), Status> {
 /// The record, until the cutover. Fails if the keys are not served.
 fn pending(service: &Service) -> Result<Option<Arc<Migration>>, Status> {
     let record = service.node.migration();
-    check_serves(record.as_ref(), super::copies(record.as_ref()))?;
+    check_serves(record.as_ref(), super::copy_count(record.as_ref()))?;
     Ok(record.filter(|record| record.is_pending()))
 }
 
@@ -220,7 +220,7 @@ impl Proxy<'_> {
             let send = async {
                 let member = etcd.trusted_member().await?;
                 if let WriteRequest::LeaseGrant { id, ttl_seconds, .. } = write {
-                    service.migrator.grants.note(id, ttl_seconds);
+                    service.migrator.grants.record(id, ttl_seconds);
                 }
                 member.forward::<M>(self.rpc, request.clone()).await
             };

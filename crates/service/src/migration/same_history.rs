@@ -23,19 +23,19 @@ const CHANGES_PER_REVISION_MAX: usize = 128;
 const KEYS_MAX: i64 = 1_000;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Compares the keys at netsy's revision, `own`. Returns the revision from which [`check_events`] needs a watch.
+/// Compares the keys at netsy's revision, `local`. Returns the revision from which [`check_events`] needs a watch.
 ///
-/// That is never after `own`, because older versions of etcd lose the deletes at exactly their compaction revision.
-pub(super) async fn check_keys(node: &Node, member: &Member, own: Revision) -> Result<Revision, MigrationError> {
+/// That is never after `local`, because older versions of etcd lose the deletes at exactly their compaction revision.
+pub(super) async fn check_keys(node: &Node, member: &Member, local: Revision) -> Result<Revision, MigrationError> {
     if member.is_trusted() {
-        return Ok(own);
+        return Ok(local);
     }
 
     let all = Bytes::from_static(&[0]);
     let request = RangeRequest {
         key: all.clone(),
         range_end: all,
-        revision: own.0,
+        revision: local.0,
         limit: KEYS_MAX,
         keys_only: true,
         ..RangeRequest::default()
@@ -50,31 +50,31 @@ pub(super) async fn check_keys(node: &Node, member: &Member, own: Revision) -> R
 
     let ours = node.range_applied(&request).await?;
     if theirs.count != ours.count || !are_same_keys(&theirs.kvs, &ours.kvs) {
-        return Err(diverged(own.0));
+        return Err(diverged(local.0));
     }
 
-    let compacted = member.compact_revision(node.compact_revision(), own).await?;
-    let first = (compacted.0.max(1) + 1).max(own.0 + 1 - REVISIONS_MAX);
-    if first > own.0 {
+    let compacted = member.compact_revision(node.compact_revision(), local).await?;
+    let first_to_compare = (compacted.0.max(1) + 1).max(local.0 + 1 - REVISIONS_MAX);
+    if first_to_compare > local.0 {
         member.trust();
     }
-    Ok(Revision(first.min(own.0)))
+    Ok(Revision(first_to_compare.min(local.0)))
 }
 
-/// Compares the `events` up to revision `own`, and trusts `member` once they reach it.
+/// Compares the `events` up to revision `local`, and trusts `member` once they reach it.
 pub(super) async fn check_events(
     node: &Node,
     member: &Member,
     events: &[Event],
-    own: Revision,
+    local: Revision,
 ) -> Result<(), MigrationError> {
-    for (kind, theirs) in samples(events, own) {
+    for (kind, theirs) in samples(events, local) {
         let request = RangeRequest { key: theirs.key.clone(), revision: theirs.mod_revision, ..Default::default() };
         if !agrees(kind, &theirs, node.range_applied(&request).await?.kvs.first()) {
             return Err(diverged(theirs.mod_revision));
         }
     }
-    if events.last().is_some_and(|event| revision_of(event) >= own.0) {
+    if events.last().is_some_and(|event| revision_of(event) >= local.0) {
         member.trust();
     }
     Ok(())
@@ -89,8 +89,8 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 /// One transaction can change a key twice, and a read shows only the last change.
-fn samples(events: &[Event], own: Revision) -> Vec<(EventType, KeyValue)> {
-    let known = &events[..events.partition_point(|event| revision_of(event) <= own.0)];
+fn samples(events: &[Event], local: Revision) -> Vec<(EventType, KeyValue)> {
+    let known = &events[..events.partition_point(|event| revision_of(event) <= local.0)];
     let mut samples = vec![];
     for changes in known.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
         let mut seen = BTreeSet::new();

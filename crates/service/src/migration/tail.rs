@@ -46,16 +46,17 @@ impl Follower<'_> {
         self.commit(vec![transition(&record, record.entering(State::Copying))]).await
     }
 
+    /// Compares the member's history with netsy's, then commits its revisions until the watch fails.
     async fn watch(&self, stall_timeout: &mut Duration) -> Result<!, MigrationError> {
         let member = self.etcd.member().await?;
-        let start = self.node.revision();
-        let first = tokio::select! {
+        let local = self.node.revision();
+        let watch_from = tokio::select! {
             biased;
             () = member.retired() => return Err(has_failed(&member)),
-            first = check_keys(self.node, &member, start) => first?,
+            watch_from = check_keys(self.node, &member, local) => watch_from?,
         };
 
-        let mut responses = member.watch_all(first).await?;
+        let mut responses = member.watch_all(watch_from).await?;
         let mut batch = Batch::default();
         loop {
             let was_behind = self.is_behind() || !member.is_trusted();
@@ -66,6 +67,7 @@ impl Follower<'_> {
                 response = member.next(&mut responses) => Some(response),
                 () = tokio::time::sleep(limit) => None,
             };
+            // Silence is a stall only if the member has changes to send.
             if next.is_none() {
                 if !was_behind {
                     continue;
@@ -75,9 +77,10 @@ impl Follower<'_> {
                 return Err(MigrationError::Watch(format!("{} has not sent its changes within {limit:?}", member.url)));
             }
 
+            // Batches the responses that have already arrived.
             while let Some(response) = next.take() {
                 let response: WatchResponse = response.map_err(watch_error)?.ok_or(MigrationError::WatchEnded)?;
-                if response.compact_revision > start.0 {
+                if response.compact_revision > local.0 {
                     return Err(MigrationError::Compacted);
                 }
                 if response.compact_revision > 0 {
@@ -88,13 +91,14 @@ impl Follower<'_> {
                     return Err(MigrationError::Watch(format!("etcd cancelled the watch: {}", response.cancel_reason)));
                 }
 
-                check_events(self.node, &member, &response.events, start).await?;
+                check_events(self.node, &member, &response.events, local).await?;
                 batch.add(response);
                 next = if batch.is_full() { None } else { member.next(&mut responses).now_or_never() };
             }
 
             self.commit_revisions(batch.take()).await?;
-            if member.is_trusted() && (self.node.revision() > start || !self.is_behind()) {
+            let is_keeping_up = || self.node.revision() > local || !self.is_behind();
+            if member.is_trusted() && is_keeping_up() {
                 *stall_timeout = STALL_TIMEOUT;
                 self.shared.report("watch", Ok(()));
             }

@@ -84,6 +84,7 @@ impl Table {
             let row = RequestLoad { method, caller, prefix: Bytes::copy_from_slice(prefix), ..load };
             period.rows.insert(row_key.clone(), row);
         } else {
+            // The overflow row has the empty key.
             period.rows.entry(Vec::new()).or_default().add_load(&load);
         }
     }

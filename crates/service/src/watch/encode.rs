@@ -118,19 +118,19 @@ impl Encoder {
         runs: impl Iterator<Item = Run<'a>>,
         out: &mut FramesWriter,
     ) -> Result<u64, Status> {
-        let before = Revision(revisions.start().0 - 1);
+        let previous_revision = Revision(revisions.start().0 - 1);
         let mut fragment = Vec::new();
         let mut length = 0;
-        let mut count = 1;
+        let mut fragment_count = 1;
         for mut run in runs {
             for event in run.first..run.end {
                 let event_length = run.encoded.span(event, event + 1).len();
                 if length > 0 && length + event_length >= self.fragment_bytes {
                     fragment.push(Run { end: event, ..run });
-                    self.put(to.watch_id, before, true, length, fragment.drain(..), out)?;
+                    self.put(to.watch_id, previous_revision, true, length, fragment.drain(..), out)?;
                     run.first = event;
                     length = 0;
-                    count += 1;
+                    fragment_count += 1;
                 }
                 length += event_length;
             }
@@ -138,7 +138,7 @@ impl Encoder {
         }
 
         self.put(to.watch_id, *revisions.end(), false, length, fragment.into_iter(), out)?;
-        Ok(count)
+        Ok(fragment_count)
     }
 
     fn put<'a>(

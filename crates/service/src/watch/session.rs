@@ -2,7 +2,7 @@
 
 use super::encode::{Encoder, Recipient};
 use super::gate::Gate;
-use super::guard::Guard;
+use super::guard::{Create, Guard};
 use crate::errors::{cancelled, no_leader, server_stopped};
 use crate::frames::{Frames, FramesWriter};
 use crate::status::{Code, Status, code_name};
@@ -32,8 +32,10 @@ pub(super) struct Session<'a> {
     stream: WatchStream,
     requests: &'a mut dyn Requests,
     guard: Option<Guard<'a>>,
-    /// Create requests passed to the hub, and those of them that it has responded to.
-    creates: (u64, u64),
+    /// Create requests passed to the hub.
+    creates_passed: u64,
+    /// Those of them that the hub has responded to.
+    creates_responded: u64,
     /// The numbers of the create requests that were refused, with the reasons. The hub's queue bounds them.
     refusals: VecDeque<(u64, Status)>,
     requests_gate: Gate,
@@ -43,7 +45,7 @@ pub(super) struct Session<'a> {
     half_closed: bool,
     items: VecDeque<WatchItem>,
     /// How many deliveries or parts of the first item are already encoded.
-    done: usize,
+    parts_encoded: usize,
     encoder: Encoder,
     out: FramesWriter,
     /// The bytes that are being sent.
@@ -64,13 +66,14 @@ impl<'a> Session<'a> {
             stream,
             requests,
             guard,
-            creates: (0, 0),
+            creates_passed: 0,
+            creates_responded: 0,
             refusals: VecDeque::new(),
             requests_gate: Gate::new(),
             held: None,
             half_closed: false,
             items: VecDeque::new(),
-            done: 0,
+            parts_encoded: 0,
             encoder,
             out: FramesWriter::default(),
             sending: Frames::default(),
@@ -96,9 +99,7 @@ impl<'a> Session<'a> {
         }
         let mut nothing_more = false;
         loop {
-            if let Err(status) = self.take_requests(cx) {
-                return Poll::Ready(Err(status));
-            }
+            self.take_requests(cx)?;
             while !self.sending.is_empty() {
                 ready!(sink.poll_send(cx, &mut self.sending))?;
             }
@@ -106,10 +107,7 @@ impl<'a> Session<'a> {
             if nothing_more {
                 return Poll::Pending;
             }
-            nothing_more = match self.fill(cx) {
-                Ok(nothing_more) => nothing_more,
-                Err(status) => return Poll::Ready(Err(status)),
-            };
+            nothing_more = self.fill(cx)?;
             self.sending = std::mem::take(&mut self.out).finish();
         }
     }
@@ -148,13 +146,16 @@ impl<'a> Session<'a> {
         else {
             return Poll::Ready(Ok(()));
         };
-        let verdict = ready!(guard.poll_create(cx, create))?;
-        self.creates.0 += 1;
-        if let Err(refusal) = verdict {
-            self.refusals.push_back((self.creates.0, refusal));
-            // The hub rejects an empty range.
-            create.key = Bytes::from_static(b"refused");
-            create.range_end = create.key.clone();
+        match ready!(guard.poll_create(cx, create)) {
+            Create::Permit => self.creates_passed += 1,
+            Create::RefuseWatch(refusal) => {
+                self.creates_passed += 1;
+                self.refusals.push_back((self.creates_passed, refusal));
+                // The hub rejects an empty range.
+                create.key = Bytes::from_static(b"refused");
+                create.range_end = create.key.clone();
+            }
+            Create::EndStream(status) => return Poll::Ready(Err(status)),
         }
         Poll::Ready(Ok(()))
     }
@@ -195,29 +196,30 @@ impl<'a> Session<'a> {
         match item {
             WatchItem::Live { events, deliveries: Deliveries::One(delivery) } => self.put_one(events, delivery),
             WatchItem::Live { events, deliveries: Deliveries::Many(deliveries) } => {
-                while let Some(delivery) = deliveries.get(self.done) {
+                while let Some(delivery) = deliveries.get(self.parts_encoded) {
                     if self.out.len() >= OUT_BYTES {
                         self.items.push_front(WatchItem::Live { events, deliveries: Deliveries::Many(deliveries) });
                         return Ok(());
                     }
                     let part = std::iter::once((&*events, &delivery.selection));
-                    let before = self.out.len();
+                    let bytes_before = self.out.len();
                     self.sent += self.encoder.put_events(recipient(delivery), part, &mut self.out)?;
-                    self.done += 1;
-                    if before == 0 {
+                    self.parts_encoded += 1;
+                    if bytes_before == 0 {
                         // The other watchers' responses will have about the same size.
-                        let rest = self.out.len().saturating_mul(deliveries.len() - self.done);
+                        let rest = self.out.len().saturating_mul(deliveries.len() - self.parts_encoded);
                         self.out.buffer.reserve(rest.min(OUT_BYTES));
                     }
                 }
-                self.done = 0;
+                self.parts_encoded = 0;
                 Ok(())
             }
             WatchItem::Replayed(replayed) => self.put_replayed(replayed),
             plain => {
                 let (mut response, revision) = plain_response(plain);
-                self.creates.1 += u64::from(response.created);
-                if let Some((_, refusal)) = self.refusals.pop_front_if(|(number, _)| *number == self.creates.1) {
+                self.creates_responded += u64::from(response.created);
+                let refused = self.refusals.pop_front_if(|(number, _)| *number == self.creates_responded);
+                if let Some((_, refusal)) = refused {
                     // The text of a Go gRPC error, which clients compare.
                     response.cancel_reason =
                         format!("rpc error: code = {} desc = {}", code_name(refusal.code), refusal.message);
@@ -251,12 +253,12 @@ impl<'a> Session<'a> {
 
     fn put_replayed(&mut self, replayed: Box<Replayed>) -> Result<(), Status> {
         let to = Recipient { watch_id: replayed.watch_id, prev_kv: replayed.prev_kv, fragment: replayed.fragment };
-        while self.done < replayed.parts.len() {
+        while self.parts_encoded < replayed.parts.len() {
             if self.out.len() >= OUT_BYTES {
                 self.items.push_front(WatchItem::Replayed(replayed));
                 return Ok(());
             }
-            let rest = &replayed.parts[self.done..];
+            let rest = &replayed.parts[self.parts_encoded..];
             let mut bytes = 0;
             let fits = rest.iter().take(RESPONSE_REVISIONS_MAX).take_while(|(events, _)| {
                 bytes += events.bytes();
@@ -265,9 +267,9 @@ impl<'a> Session<'a> {
             let count = fits.count().max(1);
             let parts = rest[..count].iter().map(|(events, selection)| (&**events, selection));
             self.sent += self.encoder.put_events(to, parts, &mut self.out)?;
-            self.done += count;
+            self.parts_encoded += count;
         }
-        self.done = 0;
+        self.parts_encoded = 0;
         Ok(())
     }
 }
