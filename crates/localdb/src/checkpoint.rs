@@ -172,61 +172,61 @@ fn run(state: &WalState, database: &Path) {
             requests.checkpoint = false;
         }
         let connection = state.connection.lock();
-        let stepped = connection.as_ref().map_or(Ok(None), |connection| step(state, connection, &mut wait_from));
+        let outcome = connection.as_ref().map_or(Ok(Round::Done), |connection| step(state, connection, &mut wait_from));
         drop(connection);
 
         let was_failing = state.errors.failed.is_set();
-        state.errors.failed.record(&stepped);
-        let e = match stepped {
-            Err(e) => e,
-            Ok(held_up) => {
-                if let Some(frames) = held_up {
-                    let bytes = u64::from(frames) * (PAGE_BYTES + FRAME_HEADER_BYTES);
-                    state
-                        .errors
-                        .blocked
-                        .set(format_args!("a long-running reader has let the WAL grow to {bytes} bytes"));
-                    tracing::warn!(
-                        event = "checkpoint_held_up",
-                        database = %database.display(),
-                        bytes,
-                        "the WAL is growing because a long-running reader blocks checkpoints"
-                    );
-                }
-                continue;
+        state.errors.failed.record(&outcome);
+        match outcome {
+            Ok(Round::Done) => {}
+            Ok(Round::BlockedByReader { wal_frames }) => {
+                let bytes = u64::from(wal_frames) * (PAGE_BYTES + FRAME_HEADER_BYTES);
+                state.errors.blocked.set(format_args!("a long-running reader has let the WAL grow to {bytes} bytes"));
+                tracing::warn!(
+                    event = "checkpoint_held_up",
+                    database = %database.display(),
+                    bytes,
+                    "the WAL is growing because a long-running reader blocks checkpoints"
+                );
             }
-        };
-        if e.sqlite_extended_error_code() == Some(ffi::SQLITE_IOERR_FSYNC) {
-            tracing::error!(
-                event = "checkpoint_not_synced",
-                database = %database.display(),
-                error = %e,
-                "the database could not be synced: no further writes are accepted"
-            );
-            state.sync_error.get_or_init(|| format!("syncing a checkpoint: {e}"));
-            return;
-        }
-        // A failed checkpoint only lets the WAL grow, and a full or broken disk fails commits too. Log it once: on a
-        // full disk, every retry of a commit triggers a checkpoint.
-        if !was_failing {
-            tracing::warn!(
-                event = "checkpoint_failed",
-                database = %database.display(),
-                error = %e,
-                "checkpoint failed; retrying later"
-            );
+            Err(e) if e.sqlite_extended_error_code() == Some(ffi::SQLITE_IOERR_FSYNC) => {
+                tracing::error!(
+                    event = "checkpoint_not_synced",
+                    database = %database.display(),
+                    error = %e,
+                    "the database could not be synced: no further writes are accepted"
+                );
+                state.sync_error.get_or_init(|| format!("syncing a checkpoint: {e}"));
+                return;
+            }
+            // A failed checkpoint only lets the WAL grow, and a full or broken disk fails commits too. Log it once: on
+            // a full disk, every retry of a commit triggers a checkpoint.
+            Err(_) if was_failing => {}
+            Err(e) => {
+                tracing::warn!(
+                    event = "checkpoint_failed",
+                    database = %database.display(),
+                    error = %e,
+                    "checkpoint failed; retrying later"
+                );
+            }
         }
     }
 }
 
-/// Runs one round of checkpoints. Returns the WAL's length in frames if the wait for readers timed out. `wait_from` is
-/// the length from which it waits for them.
-fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusqlite::Result<Option<u32>> {
+/// How a round of checkpoints ended. It is blocked if the wait for readers timed out.
+enum Round {
+    Done,
+    BlockedByReader { wal_frames: u32 },
+}
+
+/// Runs one round of checkpoints. `wait_from` is the WAL's length, in frames, from which it waits for readers.
+fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusqlite::Result<Round> {
     for _ in 0..PASSES_MAX {
         let moved = checkpoint_passive(connection)?;
         sync_database(connection)?;
         if moved.frames < RESET_FRAMES {
-            return Ok(None);
+            return Ok(Round::Done);
         }
         if state.frames.load(Ordering::Acquire).saturating_sub(moved.done) <= LAST_PASS_FRAMES_MAX {
             break;
@@ -241,9 +241,9 @@ fn step(state: &WalState, connection: &Connection, wait_from: &mut u32) -> rusql
         checkpoint_passive(connection)?;
     } else if !checkpoint_restart(connection, READERS_WAIT_MAX)? {
         *wait_from = frames.saturating_mul(2);
-        return Ok(Some(frames));
+        return Ok(Round::BlockedByReader { wal_frames: frames });
     }
-    Ok(None)
+    Ok(Round::Done)
 }
 
 /// Preallocates the WAL, so that commits overwrite blocks instead of appending, and a WAL index that covers it.

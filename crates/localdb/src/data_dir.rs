@@ -90,9 +90,9 @@ impl DataDir {
         try_lock(&lock, path)?;
 
         // The process ID is only information for the operator; the lock does the excluding.
-        let note = format!("{}\n", std::process::id());
+        let pid_line = format!("{}\n", std::process::id());
         lock.set_len(0)
-            .and_then(|()| lock.write_all(note.as_bytes()))
+            .and_then(|()| lock.write_all(pid_line.as_bytes()))
             .map_err(|e| Error::io(&lock_path, "writing", e))?;
 
         let lock = Mutex::new(Some(lock));

@@ -42,10 +42,11 @@ impl Readers {
                 let progress = shared.inventory.read().state.progress;
                 let committed = progress.visible_index.max(progress.partial_through);
 
-                let mut holds_no_lock = true;
+                let mut is_first_attempt = true;
                 let frame = self.confirming(|end| {
                     let mut frame = Frame::default();
-                    let may_sleep = std::mem::take(&mut holds_no_lock);
+                    // A second attempt holds the lock that excludes deletions.
+                    let may_sleep = std::mem::take(&mut is_first_attempt);
                     self.walk(&pooled, cursor.after.next()..=end, false, |row, checksum| {
                         if row.head.index > committed {
                             return Ok(false);

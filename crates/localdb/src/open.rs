@@ -63,7 +63,7 @@ impl LocalDb {
         }
 
         let mut conn = connection::open_unconfigured(path, options.vfs.as_deref(), Role::Writer)?;
-        let (found, inventory, keys) = verify(&conn, path, &watermark, &options.cluster_id).map_err(|error| {
+        let verified = verify(&conn, path, &watermark, &options.cluster_id).map_err(|error| {
             // Keep the files as they were found. If this fails, closing merely checkpoints them.
             let _ = conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
             match error {
@@ -73,7 +73,7 @@ impl LocalDb {
         })?;
 
         connection::configure(&conn, path, Role::Writer)?;
-        let inventory = match inventory {
+        let inventory = match verified.inventory {
             Some(inventory) => inventory,
             None => Inventory::new(RoaringTreemap::new(), create(&mut conn, path, &options.cluster_id)?),
         };
@@ -85,7 +85,7 @@ impl LocalDb {
             vfs: options.vfs.clone(),
             inventory: RwLock::new(inventory),
             deleting: Mutex::new(()),
-            index_cache: Mutex::new(IndexCache::resume(path, keys)),
+            index_cache: Mutex::new(IndexCache::resume(path, verified.cached)),
             damage: OnceLock::new(),
             damage_found: Default::default(),
             scans: Mutex::default(),
@@ -106,7 +106,7 @@ impl LocalDb {
 
         let readers = Readers::new(Arc::clone(&shared));
         let mut writer = Writer::new(shared, readers.clone(), conn, checkpointer, state, watermark);
-        if matches!(found, Found::Schema1) {
+        if matches!(verified.schema, Found::Schema1) {
             migrate::from_schema_1(&mut writer)?;
         }
         Ok((writer, readers, identity))
@@ -186,17 +186,20 @@ fn create(conn: &mut Connection, path: &Path, cluster_id: &str) -> Result<State,
     Ok(state)
 }
 
-/// Verifies a database and its owner without changing it. A new one has no inventory.
-fn verify(
-    conn: &Connection,
-    path: &Path,
-    watermark: &Watermark,
-    cluster_id: &str,
-) -> Result<(Found, Option<Inventory>, Option<Extent>), Error> {
-    let found = schema::inspect(conn, path)?;
-    let state = match found {
+struct Verified {
+    schema: Found,
+    /// `None` for a new database.
+    inventory: Option<Inventory>,
+    /// The part of the index cache that matches the database.
+    cached: Option<Extent>,
+}
+
+/// Verifies a database and its owner without changing it.
+fn verify(conn: &Connection, path: &Path, watermark: &Watermark, cluster_id: &str) -> Result<Verified, Error> {
+    let schema = schema::inspect(conn, path)?;
+    let state = match schema {
         Found::Empty if watermark.exists() => return Err(Error::damaged(path, "its tables are gone")),
-        Found::Empty => return Ok((found, None, None)),
+        Found::Empty => return Ok(Verified { schema, inventory: None, cached: None }),
         Found::Schema1 => migrate::load_schema_1(conn, path)?,
         Found::Ours => State::load(conn, path)?,
     };
@@ -217,12 +220,12 @@ fn verify(
         files::write_again(&wal).map_err(|e| Error::io(&wal, "syncing", e))?;
     }
 
-    let (inventory, keys) = match found {
+    let (inventory, cached) = match schema {
         Found::Ours => load_inventory(conn, path, &state)?,
         // The migration builds the inventory.
         _ => (Inventory::new(RoaringTreemap::new(), state), None),
     };
-    Ok((found, Some(inventory), keys))
+    Ok(Verified { schema, inventory: Some(inventory), cached })
 }
 
 /// Also returns the part of the index cache that matches the database.

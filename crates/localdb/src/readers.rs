@@ -163,28 +163,23 @@ impl Readers {
             let mut entries: Vec<(Position, Entry)> = Vec::new();
             let first = self.search(conn, end, |row| row.index >= from)?.unwrap_or(end.next());
             let mut bytes = 0;
-            let mut next = first;
+            let mut expected_row = first;
             self.walk(conn, first..=end, true, |row, _| {
                 let row = row.to_row()?;
-                let begins = entries.last().is_none_or(|(_, entry)| entry.index != row.index);
-                if begins && bytes >= bytes_max && !entries.is_empty() {
+                let begins_entry = entries.last().is_none_or(|(_, entry)| entry.index != row.index);
+                if begins_entry && bytes >= bytes_max && !entries.is_empty() {
                     return Ok(false);
                 }
 
-                let expected = entries.last().map_or(from, |(_, entry)| entry.index.next());
-                if row.position != next || (begins && row.index != expected) {
-                    return Err(Damage::Gap {
-                        row: row.position,
-                        index: row.index,
-                        expected_row: next,
-                        expected_index: expected,
-                    });
+                let expected_index = entries.last().map_or(from, |(_, entry)| entry.index.next());
+                if row.position != expected_row || (begins_entry && row.index != expected_index) {
+                    return Err(Damage::Gap { row: row.position, index: row.index, expected_row, expected_index });
                 }
 
-                next = row.position.next();
+                expected_row = row.position.next();
                 bytes += row.mutation.payload_bytes();
                 match entries.last_mut() {
-                    Some((_, entry)) if !begins => {
+                    Some((_, entry)) if !begins_entry => {
                         // The rows of a plan have ascending revisions.
                         entry.revision = row.revision;
                         entry.mutations.push(row.mutation);
@@ -278,7 +273,7 @@ impl Readers {
 
         let mut low = 1;
         let mut high = end.0 + 1;
-        let mut found = None;
+        let mut first_reached = None;
         while low < high {
             let middle = low + (high - low) / 2;
             let mut probed = None;
@@ -291,11 +286,11 @@ impl Readers {
                 Some(row) if !reached(&row) => low = row.position.0 + 1,
                 _ => {
                     high = middle;
-                    found = probed;
+                    first_reached = probed;
                 }
             }
         }
-        Ok(found)
+        Ok(first_reached)
     }
 
     /// [`confirming`](Self::confirming) for a read of several statements.

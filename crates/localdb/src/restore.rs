@@ -52,7 +52,11 @@ pub struct Restore {
 }
 
 /// A complete and durable database that is ready to be installed. Dropping it before then removes its file.
-pub struct Restored(Unfinished, Inventory, RestoredKeys);
+pub struct Restored {
+    file: Unfinished,
+    inventory: Inventory,
+    keys: RestoredKeys,
+}
 
 /// Removes the file on drop, unless it was renamed into place.
 struct Unfinished(PathBuf);
@@ -128,14 +132,16 @@ impl Writer {
         self.readers.pause();
         self.shared.index_cache.lock().remove();
 
-        let new = &restored.0.0;
+        let new_path = &restored.file.0;
         // An earlier attempt may have done the rename already.
-        let has_its_name = self.restored.as_ref() == Some(new);
-        let switched = if has_its_name { self.shared.dir.sync() } else { self.rename_into_place(new) };
-        if self.restored.as_ref() == Some(new) && !has_its_name {
-            self.state = restored.1.state.clone();
-            *self.shared.inventory.write() = restored.1.clone();
-            restored.2.install(&mut self.shared.index_cache.lock(), self.state.footprint);
+        let was_renamed = self.restored.as_ref() == Some(new_path);
+        let switched = if was_renamed { self.shared.dir.sync() } else { self.rename_into_place(new_path) };
+        // The rename may have succeeded although the sync after it failed.
+        let is_renamed = self.restored.as_ref() == Some(new_path);
+        if is_renamed && !was_renamed {
+            self.state = restored.inventory.state.clone();
+            *self.shared.inventory.write() = restored.inventory.clone();
+            restored.keys.install(&mut self.shared.index_cache.lock(), self.state.footprint);
         }
 
         let opened = self.reopen();
@@ -185,7 +191,7 @@ impl Writer {
         syncs.finish()?;
         self.shared.dir.sync()?;
 
-        Ok(Restored(file, Inventory::new(tally.positions, state), restore.keys))
+        Ok(Restored { file, inventory: Inventory::new(tally.positions, state), keys: restore.keys })
     }
 
     /// Checkpoints and closes the old database, then renames the new one over it.
@@ -196,8 +202,8 @@ impl Writer {
         self.checkpointer.close_connection();
         // The old WAL must be gone before the new database is opened under this name. Checkpoint it first, so that a
         // crash before the rename loses none of its commits.
-        let left: i64 = self.conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0)).map_err(failed)?;
-        if left != 0 {
+        let busy: i64 = self.conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0)).map_err(failed)?;
+        if busy != 0 {
             return Err(Error::Sqlite {
                 path,
                 doing: "emptying the write-ahead log of",
@@ -208,8 +214,8 @@ impl Writer {
             });
         }
 
-        let nothing = Connection::open_in_memory().map_err(failed)?;
-        let old = std::mem::replace(&mut self.conn, nothing);
+        let placeholder = Connection::open_in_memory().map_err(failed)?;
+        let old = std::mem::replace(&mut self.conn, placeholder);
         old.close().map_err(|(_, e)| failed(e))?;
         for suffix in ["-wal", "-shm"] {
             let companion = crate::data_dir::DataDir::companion(&path, suffix);
@@ -399,7 +405,7 @@ mod tests {
         assert!(flushed.starts_with(b"SQLite format 3"), "its first page has no place yet");
         let end = RestoreEnd { visible_index: LogIndex(1), uploaded: Uploaded::default() };
         let restored = writer.complete_restore(restore, &end).expect("complete");
-        assert_eq!(std::fs::metadata(&restored.0.0).expect("a file").len(), flushed.len() as u64);
+        assert_eq!(std::fs::metadata(&restored.file.0).expect("a file").len(), flushed.len() as u64);
     }
 
     #[test]

@@ -73,53 +73,42 @@ pub(crate) struct Columns<'a> {
 
 impl<'a> Columns<'a> {
     pub(crate) fn of(head: RowHead, mutation: &'a Mutation) -> Self {
-        let mut key: Option<&[u8]> = None;
-        let mut value: Option<&[u8]> = None;
-        let mut create = None::<i64>;
-        let mut version = None::<i64>;
-        let mut lease = None::<i64>;
-
-        let kind = match mutation {
-            Mutation::Put { key: k, value: v, create_revision, version: n, lease: l } => {
-                key = Some(k);
-                value = Some(v);
-                create = Some(create_revision.0);
-                version = Some(*n);
-                lease = Some(l.0);
-                PUT
-            }
-            Mutation::Delete { key: k } => {
-                key = Some(k);
-                DELETE
-            }
-            Mutation::LeaseGrant { id, ttl_seconds } => {
-                version = Some(*ttl_seconds);
-                lease = Some(id.0);
-                LEASE_GRANT
-            }
-            Mutation::LeaseRevoke { id } => {
-                lease = Some(id.0);
-                LEASE_REVOKE
-            }
-            Mutation::LeaseCheckpoint { id, remaining_seconds } => {
-                version = Some(*remaining_seconds);
-                lease = Some(id.0);
-                LEASE_CHECKPOINT
-            }
-            Mutation::Compact { revision } => {
-                create = Some(revision.0);
-                COMPACT
-            }
-            Mutation::Alarm { member_id, alarm, active } => {
-                create = Some(i64::from(*active));
-                version = Some(i64::from(*alarm as i32));
-                lease = Some(*member_id as i64);
-                ALARM
-            }
+        let empty = |kind| Self {
+            head,
+            kind,
+            key: None,
+            create_revision: None,
+            version: None,
+            lease: None,
+            value_bytes: 0,
+            value: None,
         };
-
-        let value_bytes = value.map_or(0, <[u8]>::len) as u64;
-        Self { head, kind, key, create_revision: create, version, lease, value_bytes, value }
+        match mutation {
+            Mutation::Put { key, value, create_revision, version, lease } => Self {
+                key: Some(key),
+                create_revision: Some(create_revision.0),
+                version: Some(*version),
+                lease: Some(lease.0),
+                value_bytes: value.len() as u64,
+                value: Some(value),
+                ..empty(PUT)
+            },
+            Mutation::Delete { key } => Self { key: Some(key), ..empty(DELETE) },
+            Mutation::LeaseGrant { id, ttl_seconds } => {
+                Self { version: Some(*ttl_seconds), lease: Some(id.0), ..empty(LEASE_GRANT) }
+            }
+            Mutation::LeaseRevoke { id } => Self { lease: Some(id.0), ..empty(LEASE_REVOKE) },
+            Mutation::LeaseCheckpoint { id, remaining_seconds } => {
+                Self { version: Some(*remaining_seconds), lease: Some(id.0), ..empty(LEASE_CHECKPOINT) }
+            }
+            Mutation::Compact { revision } => Self { create_revision: Some(revision.0), ..empty(COMPACT) },
+            Mutation::Alarm { member_id, alarm, active } => Self {
+                create_revision: Some(i64::from(*active)),
+                version: Some(i64::from(*alarm as i32)),
+                lease: Some(*member_id as i64),
+                ..empty(ALARM)
+            },
+        }
     }
 
     /// Computes the row's checksum and its value's checksum. Needs the value.
@@ -317,8 +306,8 @@ pub(crate) fn insert_entry(
     };
 
     let mut footprint = 0;
-    for (place, (revision, sub, mutation)) in entry.numbered().enumerate() {
-        head.position = Position(first.0 + place as u64);
+    for (offset, (revision, sub, mutation)) in entry.numbered().enumerate() {
+        head.position = Position(first.0 + offset as u64);
         head.revision = revision;
         head.sub = sub;
         let columns = Columns::of(head, mutation);

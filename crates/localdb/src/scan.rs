@@ -51,8 +51,7 @@ pub struct ScanEnd {
 
 struct Batch {
     rows: RowBatch,
-    /// Whether this is the last batch of its range.
-    last: bool,
+    ends_range: bool,
 }
 
 struct Plan<'a> {
@@ -162,7 +161,7 @@ impl Readers {
                     each(meta)?;
                 }
 
-                if batch.last {
+                if batch.ends_range {
                     break;
                 }
             }
@@ -183,7 +182,8 @@ impl Readers {
             while range < plan.ranges {
                 let first = plan.first + range * plan.range_len;
                 let end = (first + plan.range_len).min(plan.end);
-                if !self.scan_range(pooled, plan, first..end, send)? {
+                let has_receiver = self.scan_range(pooled, plan, first..end, send)?;
+                if !has_receiver {
                     break;
                 }
                 range += plan.threads;
@@ -196,6 +196,7 @@ impl Readers {
         }
     }
 
+    /// Sends the rows at `positions` in batches. Returns false if the receiver is dropped.
     fn scan_range(
         &self,
         conn: &rusqlite::Connection,
@@ -216,13 +217,13 @@ impl Readers {
                     }
                     Ok(rows.len() < BATCH_ROWS_MAX && rows.bytes() < BATCH_BYTES_MAX)
                 })?;
-                Ok((Batch { rows, last: covered >= last.min(end) }, covered))
+                Ok((Batch { rows, ends_range: covered >= last.min(end) }, covered))
             })?;
 
-            let done = batch.last;
-            let wanted = send.send(Ok(batch)).is_ok();
-            if done || !wanted {
-                return Ok(wanted);
+            let ends_range = batch.ends_range;
+            let has_receiver = send.send(Ok(batch)).is_ok();
+            if ends_range || !has_receiver {
+                return Ok(has_receiver);
             }
             first = covered.next();
         }

@@ -125,7 +125,7 @@ impl StableScan {
             let mut deleted = Page::new();
 
             // If the deleted rows fill a page first, the range that this call covers ends there.
-            let mut read = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+            let mut read_deleted = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
                 let visited = visit_rows(conn, first.0 as i64..=covered.0 as i64, with_values, |row, checksum| {
                     let has_space = add(&mut deleted, row, checksum)?;
                     if !has_space {
@@ -135,7 +135,7 @@ impl StableScan {
                 });
                 Ok(visited??)
             };
-            read().map_err(|error| lost(&RowLost::Unreadable(error)))?;
+            read_deleted().map_err(|error| lost(&RowLost::Unreadable(error)))?;
 
             page.rows.append(&mut deleted.rows);
             page.rows.retain(|(at, _)| *at <= covered);

@@ -69,9 +69,9 @@ impl Readers {
             return Ok(last);
         }
 
-        let mut found = Vec::new();
+        let mut row_ids = Vec::new();
         let visited = visit_rows(conn, first.0 as i64..=last.0 as i64, with_values, |row, checksum| {
-            found.push(row.head.id());
+            row_ids.push(row.head.id());
             let continues = each(row, checksum)?;
             if !continues {
                 last = last.min(row.head.position);
@@ -81,7 +81,7 @@ impl Readers {
         let damaged = |damage: Damage| self.damaged(damage);
         visited.map_err(|e| self.failed("reading rows from", e))?.map_err(damaged)?;
 
-        self.shared().inventory.read().check(first, last, &found).map_err(damaged)?;
+        self.shared().inventory.read().check(first, last, &row_ids).map_err(damaged)?;
         Ok(last)
     }
 
@@ -95,10 +95,10 @@ impl Readers {
         mut each: impl FnMut(Option<Bytes>) -> bool,
     ) -> Result<(), Error> {
         let (Some(&first), Some(&last)) = (run.first(), run.last()) else { return Ok(()) };
-        let mut found = Vec::new();
+        let mut row_ids = Vec::new();
         let mut unread = run.iter().copied();
         let mut stopped_at = None;
-        // Passes the next positions: nothing for those before `row`, and then its value.
+        // Passes the next positions: nothing for those before `row`, and then its value. Returns whether to continue.
         let mut pass_through = |row: Position, mut value: Option<Bytes>| {
             for position in unread.by_ref() {
                 let passed = if position == row { value.take() } else { None };
@@ -115,13 +115,14 @@ impl Readers {
 
         let mut continues = true;
         let visited = visit_values(conn, first.0 as i64..=last.min(end).0 as i64, |id, value| {
-            found.push(id);
+            row_ids.push(id);
             continues = pass_through(id.position, value.map(Bytes::copy_from_slice));
             continues
         });
         let damaged = |damage: Damage| self.damaged(damage);
         visited.map_err(|e| self.failed("reading values from", e))?.map_err(damaged)?;
         if continues {
+            // The positions after the last stored row.
             pass_through(last, None);
         }
 
@@ -130,7 +131,7 @@ impl Readers {
         }
         let covered = stopped_at.unwrap_or(last).min(end);
         // A stop in a gap leaves the row after it unread.
-        found.pop_if(|id| id.position > covered);
-        self.shared().inventory.read().check(first, covered, &found).map_err(damaged)
+        row_ids.pop_if(|id| id.position > covered);
+        self.shared().inventory.read().check(first, covered, &row_ids).map_err(damaged)
     }
 }

@@ -194,27 +194,28 @@ impl Writer {
         }
 
         let shared = Arc::clone(&self.shared);
-        let Some(first) = self.readers.first_of_index(index.next())? else {
+        let Some(first_deleted) = self.readers.first_of_index(index.next())? else {
             let detail = format!("no row after entry {index}, but the log ends at {}", self.state.end.index);
             return Err(shared.record_if_damage(Error::damaged(self.path(), detail)));
         };
 
+        // Takes the rows to be deleted out of the revision, the digest and the footprint.
         let mut revision = self.state.end.revision;
         let mut row_digest = self.state.row_digest;
         let mut footprint = self.state.footprint;
-        let tail = first..=self.state.end.position;
-        let mut compaction: Option<(LogIndex, i64)> = None;
+        let tail = first_deleted..=self.state.end.position;
+        let mut previous_compaction: Option<(LogIndex, i64)> = None;
         let walked = self.readers.walk(&self.conn, tail, false, |row, checksum| {
             // The first of two compactions in one entry is the revision before a bump.
             let is_compaction = row.kind == crate::row_codec::COMPACT;
             let compacts_to = if is_compaction { row.create_revision } else { None };
             if compacts_to.is_some()
-                && let Some((index, from)) = compaction
-                && index == row.head.index
+                && let Some((previous_index, before_bump)) = previous_compaction
+                && previous_index == row.head.index
             {
-                revision = revision.min(Revision(from));
+                revision = revision.min(Revision(before_bump));
             }
-            compaction = compacts_to.map(|to| (row.head.index, to));
+            previous_compaction = compacts_to.map(|to| (row.head.index, to));
 
             // The first key change has advanced the revision by one.
             revision = revision.min(Revision(row.head.revision.0 - i64::from(row.is_key_change())));
@@ -227,9 +228,9 @@ impl Writer {
         let term = self.term_at(index).unwrap_or_default();
         let _deleting = shared.deleting.lock();
         self.change("truncating", |conn, state, _| {
-            conn.execute("DELETE FROM rows WHERE position >= ?1", [first.0 as i64])?;
+            conn.execute("DELETE FROM rows WHERE position >= ?1", [first_deleted.0 as i64])?;
             conn.execute("DELETE FROM term_runs WHERE first_index > ?1", [index.0 as i64])?;
-            state.end = LogEnd { index, term, position: Position(first.0 - 1), revision };
+            state.end = LogEnd { index, term, position: Position(first_deleted.0 - 1), revision };
             state.row_digest = row_digest;
             state.footprint = footprint;
             state.amend(|ledger| ledger.runs.retain(|run| run.first_index <= index));

@@ -89,6 +89,7 @@ pub(super) struct RowCodec {
 }
 
 impl RowCodec {
+    /// Appends a row: its numbers as zigzag differences from the previous row, and its key without the common prefix.
     pub(super) fn encode(&mut self, row: &Columns<'_>, checksum: u64, out: &mut Vec<u8>) {
         let RowHead { position, index, term, time, revision, sub } = row.head;
         let columns = [
@@ -111,10 +112,10 @@ impl RowCodec {
         out.extend(checksum.to_le_bytes());
 
         let key = row.key.unwrap_or_default();
-        let shared = key.iter().zip(&self.key).take_while(|(new, old)| new == old).count();
-        encode_varint(shared as u64, out);
-        encode_varint((key.len() - shared) as u64, out);
-        out.extend_from_slice(&key[shared..]);
+        let prefix_len = key.iter().zip(&self.key).take_while(|(new, old)| new == old).count();
+        encode_varint(prefix_len as u64, out);
+        encode_varint((key.len() - prefix_len) as u64, out);
+        out.extend_from_slice(&key[prefix_len..]);
         key.clone_into(&mut self.key);
 
         if row.is_record() {
@@ -130,10 +131,10 @@ impl RowCodec {
         }
         let checksum = bytes.try_get_u64_le().ok()?;
 
-        let shared = decode_varint(bytes).ok()?;
-        let rest = decode_varint(bytes).ok()?;
-        self.key.truncate(shared as usize);
-        self.key.extend_from_slice(bytes.split_off(..rest as usize)?);
+        let prefix_len = decode_varint(bytes).ok()?;
+        let suffix_len = decode_varint(bytes).ok()?;
+        self.key.truncate(prefix_len as usize);
+        self.key.extend_from_slice(bytes.split_off(..suffix_len as usize)?);
 
         let [position, index, term, time, revision, sub, kind, create, version, lease, value_bytes] = self.columns;
         let mut row = Columns {
