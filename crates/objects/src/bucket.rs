@@ -97,7 +97,7 @@ pub enum SwapOutcome {
     Conflict,
 }
 
-/// The effect of a failed call. Callers may branch on this and on nothing else in the error.
+/// The effect of a failed call. Callers may branch on this and on the [`Origin`], but on no text in the error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
     /// The outcome of a write is unknown: it may or may not have been applied, and may still be applied later. Reads
@@ -110,10 +110,20 @@ pub enum ErrorKind {
     Refused,
 }
 
-/// A failed call to the store.
+/// What has failed. The failure of a wrapping key must not send an operator to the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Origin {
+    #[error("object storage")]
+    Store,
+    #[error("encryption")]
+    WrappingKey,
+}
+
+/// A failed call to the store, or to a wrapping key.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{}: {op} {key:?}: {reason}", subject(.op))]
+#[error("{origin}: {op} {key:?}: {reason}")]
 pub struct BucketError {
+    pub origin: Origin,
     pub kind: ErrorKind,
     /// `get`, `create`, `swap`, `list`, `delete`, `upload`, `download`.
     pub op: &'static str,
@@ -121,14 +131,15 @@ pub struct BucketError {
     pub reason: String,
 }
 
-/// The failure of a wrapping key has the same type, but must not send an operator to the store.
-fn subject(op: &str) -> &'static str {
-    if matches!(op, "wrap" | "unwrap") { "encryption" } else { "object storage" }
-}
-
 impl BucketError {
     pub fn new(kind: ErrorKind, op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
-        BucketError { kind, op, key: key.into(), reason: reason.to_string() }
+        BucketError { origin: Origin::Store, kind, op, key: key.into(), reason: reason.to_string() }
+    }
+
+    /// Blames a wrapping key instead of the store.
+    #[must_use]
+    pub fn of_wrapping_key(self) -> Self {
+        Self { origin: Origin::WrappingKey, ..self }
     }
 
     pub fn outcome_unknown(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {

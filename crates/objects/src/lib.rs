@@ -40,7 +40,8 @@ mod variables;
 mod wrapper;
 
 pub use bucket::{
-    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Version,
+    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Origin, Result, RetryPolicy, SwapOutcome,
+    Version,
 };
 pub use config::{BucketConfig, Encryption, Provider};
 pub use provider::{Buckets, LATENCY_VARIABLE, Wire, chain, dns_suffix, fs_ops, open, open_over, open_read_only};

@@ -117,12 +117,12 @@ impl KeySettings {
                 };
                 wrapped.await.map_err(|failure| {
                     let reason = format!("wrapping key {}: {}", wrapping_key.name(), failure.reason);
-                    BucketError::new(failure.kind, "wrap", layout::data_key(key.id()), reason)
+                    BucketError::new(failure.kind, "wrap", layout::data_key(key.id()), reason).of_wrapping_key()
                 })
             };
             if self.is_empty() {
                 let reason = format!("no wrapping key is configured: set {SETTING}");
-                return Err(BucketError::refused("wrap", layout::data_key(key.id()), reason));
+                return Err(BucketError::refused("wrap", layout::data_key(key.id()), reason).of_wrapping_key());
             }
             try_join_all(self.wrapping_keys.iter().map(wrap)).await
         })
@@ -157,7 +157,7 @@ impl KeySettings {
             let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
             let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
             let kind = if is_transient { ErrorKind::Unavailable } else { ErrorKind::Refused };
-            Err(BucketError::new(kind, "unwrap", layout::data_key(id), reason))
+            Err(BucketError::new(kind, "unwrap", layout::data_key(id), reason).of_wrapping_key())
         })
     }
 }
@@ -360,7 +360,7 @@ impl Keyring {
 }
 
 fn generate() -> Result<DataKey> {
-    DataKey::generate().map_err(|reason| BucketError::refused("wrap", layout::DATA_KEYS, reason))
+    DataKey::generate().map_err(|reason| BucketError::refused("wrap", layout::DATA_KEYS, reason).of_wrapping_key())
 }
 
 /// The key with which to write the object `name`, if the cluster encrypts.

@@ -39,7 +39,7 @@ pub async fn create(
                 "the wrapping key {left_out} opens the current data key but is not configured, so it would not open the \
                  new one: configure it too, or pass --drop-others"
             );
-            return Err(BucketError::refused("wrap", layout::data_key(previous.id), reason));
+            return Err(BucketError::refused("wrap", layout::data_key(previous.id), reason).of_wrapping_key());
         }
     }
 
@@ -79,7 +79,11 @@ pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings
             locked_out.push(format!("node {} started with only {}", node.node_id, own.join(" and ")));
         }
     }
-    if locked_out.is_empty() { Ok(()) } else { Err(BucketError::refused("wrap", layout::NODES, locked_out.join("; "))) }
+    if locked_out.is_empty() {
+        Ok(())
+    } else {
+        Err(BucketError::refused("wrap", layout::NODES, locked_out.join("; ")).of_wrapping_key())
+    }
 }
 
 /// The registrations of the nodes that have not left the cluster.

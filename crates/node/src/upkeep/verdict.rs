@@ -254,7 +254,10 @@ mod tests {
 
     #[test]
     fn every_combination_of_faults_is_reported_and_only_none_is_an_all_clear() {
-        let dead = KeyFaults { unusable: Some(BucketError::refused("unwrap", "k", "disabled")), failing: vec![] };
+        let dead = KeyFaults {
+            unusable: Some(BucketError::refused("unwrap", "k", "disabled").of_wrapping_key()),
+            failing: vec![],
+        };
         for faults in 0..1_u32 << 7 {
             let has = |bit: u32| (faults >> bit) & 1 == 1;
             let verdict = Evidence {

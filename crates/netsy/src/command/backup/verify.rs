@@ -51,7 +51,7 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     }
 
     // A data key that is stored intact, but not for these wrapping keys, is no damage.
-    let is_unopened = |found: &&ReadError| matches!(found, ReadError::Store(error) if error.op == "unwrap");
+    let is_unopened = |found: &&ReadError| matches!(found, ReadError::Store(error) if error.origin == netsy_objects::Origin::WrappingKey);
     let (unopened, damage): (Vec<&ReadError>, Vec<&ReadError>) = verified.damage.iter().partition(is_unopened);
     for refusal in &unopened {
         logs::on_stderr(&format!("warning: earlier points were not checked: {refusal}"));
