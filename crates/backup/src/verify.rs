@@ -85,7 +85,7 @@ async fn check_parts(timeline: &Timeline) -> Result<()> {
                 match part {
                     Ok(rows) => timeline.progress.add(rows.iter().map(|row| row.mutation.payload_bytes()).sum()),
                     Err(ReadError::Missing { key }) => missing.push(key),
-                    Err(error) => drop(timeline.note(error)?),
+                    Err(error) => _ = timeline.record_failed_read(error)?,
                 }
             }
             unread.parts.drain(..read);

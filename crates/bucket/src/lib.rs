@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `format` | The bytes of a chunk, a segment and a snapshot's part, and their cipher |
 //! | `read` | Reading one object, and why that fails |
+//! | `bad_objects` | Whether an unreadable object was garbage-collected or lost |
 //! | `expiry` | Where the history of a bucket or a backup may start |
 //! | `control` | The JSON objects: manifest, Elector's lock, registrations |
 //! | `encryption` | The keyring and the key services |
@@ -19,6 +20,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod bad_objects;
 pub mod control;
 pub mod encryption;
 pub mod expiry;

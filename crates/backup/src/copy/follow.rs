@@ -208,7 +208,7 @@ impl Follower<'_> {
             let mut state = saved.clone();
             match copier.append(&mut state, objects).await {
                 // Merged into a segment since the listing.
-                Err(Error::Read(error @ ReadError::Missing { .. })) => drop(source.note(error)?),
+                Err(Error::Read(error @ ReadError::Missing { .. })) => _ = source.record_failed_read(error)?,
                 appended => break (state, appended?),
             }
         };

@@ -176,7 +176,7 @@ pub(super) async fn first_seal(timeline: &Timeline) -> Result<Option<(ChunkSeq, 
             Err(ReadError::Store(error)) if lacks_key(&error) => {}
             Err(ReadError::Store(error)) => return Err(error.into()),
             Err(error) if timeline.damage().iter().any(|known| known.key() == error.key()) => break,
-            Err(error) => return timeline.note(error).map(|_| None),
+            Err(error) => return timeline.record_failed_read(error).map(|_| None),
         }
     }
     Ok(None)

@@ -131,7 +131,7 @@ impl Timeline {
                     snapshots.clear();
                     missing_key = Some(error);
                 }
-                Err(error) => drop(self.note(error)?),
+                Err(error) => _ = self.record_failed_read(error)?,
             }
         }
         match missing_key {

@@ -287,7 +287,7 @@ impl Timeline {
         loop {
             match self.end_of(&self.catalog().await?).await {
                 Ok(last) => return Ok(last),
-                Err(error) => drop(self.note(error)?),
+                Err(error) => _ = self.record_failed_read(error)?,
             }
         }
     }

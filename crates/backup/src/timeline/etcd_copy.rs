@@ -112,7 +112,7 @@ impl Timeline {
             let objects = self.catalog().await?.plan(start_of(base).seq).objects;
             match self.read_past_copy(copy, objects, last).await {
                 Ok(later) => break later,
-                Err(error) => drop(self.note(error)?),
+                Err(error) => _ = self.record_failed_read(error)?,
             }
         };
 

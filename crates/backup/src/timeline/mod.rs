@@ -23,6 +23,7 @@ use completeness::Claims;
 use etcd_copy::EtcdCopy;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, ClusterIdentity, Incarnation, LogIndex, Revision, UnixMillis};
+use netsy_bucket::bad_objects::BadObjects;
 use netsy_bucket::control::manifest::SnapshotManifest;
 use netsy_bucket::control::placeholder::{BackupState, ClusterObject, Contents};
 use netsy_bucket::encryption::KeyedBucket;
@@ -51,8 +52,9 @@ pub struct Timeline {
     allows_incomplete: bool,
     /// What is missing at the end of the log, where that is allowed.
     shortfall: Mutex<Option<String>>,
-    damage: Mutex<Vec<ReadError>>,
-    missed_once: Mutex<HashSet<String>>,
+    bad_objects: Mutex<BadObjects>,
+    /// The first chunk of each gap that a listing has had.
+    gaps: Mutex<HashSet<ChunkSeq>>,
     /// Intact objects that listings omit.
     pub(crate) left_out: Mutex<HashSet<String>>,
     /// The snapshots' manifests that have been read. `None` if each listing reads them again.
@@ -124,7 +126,10 @@ impl Timeline {
             Some(ClusterObject::Manifest(manifest)) => Departure::of(&manifest),
             _ => None,
         };
-        Ok(Self { claims, opened_at, moved_to, damage: Mutex::new(damage), ..timeline })
+        for error in damage {
+            timeline.record_damage(error);
+        }
+        Ok(Self { claims, opened_at, moved_to, ..timeline })
     }
 
     /// For a backup that has copied this bucket's tail, and would never get another write from it.
@@ -161,8 +166,8 @@ impl Timeline {
             allows_stale: false,
             allows_incomplete: false,
             shortfall: Mutex::default(),
-            damage: Mutex::default(),
-            missed_once: Mutex::default(),
+            bad_objects: Mutex::default(),
+            gaps: Mutex::default(),
             left_out: Mutex::default(),
             manifests: None,
         }
@@ -213,7 +218,7 @@ impl Timeline {
 
     /// The damaged objects that were met so far, including those that others could replace.
     pub fn damage(&self) -> Vec<ReadError> {
-        self.damage.lock().clone()
+        self.bad_objects.lock().errors().to_vec()
     }
 
     /// The keys with this prefix at `point`.
@@ -226,7 +231,7 @@ impl Timeline {
         loop {
             match self.ranges_in(&self.catalog().await?).await {
                 Ok(ranges) => return Ok(ranges),
-                Err(error) => drop(self.note(error)?),
+                Err(error) => _ = self.record_failed_read(error)?,
             }
         }
     }
@@ -269,33 +274,34 @@ impl Timeline {
         self.log.read(vec![object]).next().await.unwrap_or_else(|| Err(ReadError::Missing { key: object.key() }))
     }
 
-    /// Records a failed read. Returns whether another listing may lead further. Fails if the store itself is the problem.
-    pub(crate) fn note(&self, error: ReadError) -> Result<bool> {
+    /// Fails if the store itself is the problem, or if listings already omit the object.
+    pub(crate) fn record_failed_read(&self, error: ReadError) -> Result<Next> {
+        let is_left_out = error.key().is_some_and(|key| self.left_out.lock().contains(key));
         match error {
-            ReadError::Store(_) | ReadError::Unsupported { .. } => Err(error.into()),
-            ReadError::Gap { first, .. } => Ok(self.missed_once.lock().insert(format!("after {first}"))),
-            ReadError::Missing { ref key } if self.missed_once.lock().insert(key.clone()) => Ok(true),
-            _ if error.key().is_some_and(|key| self.damaged_keys().contains(key)) => Err(error.into()),
-            _ => {
-                self.record_damage(error);
-                Ok(true)
+            // Garbage collection can cause a gap in one listing, but not the same gap in the next.
+            ReadError::Gap { first, .. } if self.gaps.lock().insert(first) => Ok(Next::ListAgain),
+            ReadError::Gap { .. } => Ok(Next::GiveUp),
+            ReadError::Bad { .. } | ReadError::Missing { .. } if !is_left_out => {
+                self.bad_objects.lock().record_failed_read(error)?;
+                Ok(Next::ListAgain)
             }
+            _ => Err(error.into()),
         }
     }
 
     pub(crate) fn record_damage(&self, error: ReadError) {
-        self.damage.lock().push(error);
+        self.bad_objects.lock().add(error);
     }
 
     /// For an object that has been replaced.
     pub(crate) fn forget_damage(&self, key: &str) {
-        self.damage.lock().retain(|known| known.key() != Some(key));
+        self.bad_objects.lock().forget(key);
     }
 
     /// Including the objects that are left out.
     fn damaged_keys(&self) -> HashSet<String> {
         let mut keys = self.left_out.lock().clone();
-        keys.extend(self.damage.lock().iter().filter_map(ReadError::key).map(str::to_owned));
+        keys.extend(self.bad_objects.lock().keys().iter().cloned());
         keys
     }
 
@@ -308,6 +314,13 @@ impl Timeline {
             Err(error) => error,
         }
     }
+}
+
+/// Whether another listing may lead further after a failed read.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Next {
+    ListAgain,
+    GiveUp,
 }
 
 /// The empty state before `first`, the first piece of a log.

@@ -5,6 +5,7 @@ use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, Range};
 use crate::scan::{Batch, Output};
+use crate::timeline::Next;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
 use netsy_api::log::Entry;
@@ -179,7 +180,7 @@ impl Timeline {
                         copy.see_rows(&rows);
                         output.send_rows(rows).await?;
                     }
-                    Err(error) => return self.note(error).map(|_| None),
+                    Err(error) => return self.record_failed_read(error).map(|_| None),
                 }
             }
             copy.end_snapshot(snapshot.revision);
@@ -205,7 +206,7 @@ impl Timeline {
                 (done, _) => return done.map(|()| Some(replayed)),
             };
 
-            if !self.note(obstacle.clone())? {
+            if self.record_failed_read(obstacle.clone())? == Next::GiveUp {
                 return Ok(Some(Replayed { gap: Some(obstacle), ..replayed }));
             }
             catalog = self.catalog().await?;

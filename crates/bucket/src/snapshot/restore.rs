@@ -4,6 +4,7 @@
 //! same state: a segment's chunks, a chunk's segment, or an older snapshot and the whole log after it. If there is no
 //! other path, the error names the object.
 
+use crate::bad_objects::{BadObjects, Next};
 use crate::control::manifest::SnapshotManifest;
 use crate::format::{ChunkInfo, LogPoint};
 use crate::log::{LogListing, ObjectLog, Source};
@@ -16,7 +17,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex};
 use netsy_api::log::{Entry, Row};
 use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Restore paths to try before giving up. Each failed one identifies another bad or deleted object.
@@ -113,7 +114,11 @@ async fn follow_paths(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Res
 
         match follow(log, &mut path, sink).await {
             Ok(end) if end.last_index >= path.reach => {
-                return Ok(Restored { snapshot: path.snapshot, end, passed_over: search.bad_objects.passed_over });
+                return Ok(Restored {
+                    snapshot: path.snapshot,
+                    end,
+                    passed_over: search.bad_objects.errors().to_vec(),
+                });
             }
             // A snapshot appeared after the log was listed: list again, once.
             Ok(end) if !search.too_short => {
@@ -122,7 +127,7 @@ async fn follow_paths(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Res
             }
             Ok(end) => return Err(search.ends_early(&end, path.reach)),
             Err(RestoreError::Read(error)) => {
-                search.bad_objects.note(error)?;
+                search.bad_objects.record_failed_read(error)?;
             }
             Err(error) => return Err(error),
         }
@@ -170,21 +175,21 @@ pub async fn catch_up(
             Some(listing) => listing,
             None => log.list_chunks(before).await?,
         };
-        if listing.end() < from.seq || listing.plan(from.seq, &bad_objects.bad).is_err() {
+        if listing.end() < from.seq || listing.plan(from.seq, bad_objects.keys()).is_err() {
             log.list_segments(before, &mut listing).await?;
         }
         if listing.end() < from.seq {
             return Ok(CaughtUp::Shorter);
         }
 
-        let plan = match listing.plan(from.seq, &bad_objects.bad) {
+        let plan = match listing.plan(from.seq, bad_objects.keys()) {
             Err(ReadError::Gap { .. }) => {
                 // A snapshot that covers only entries which this node has is an equally good starting point.
                 let Some(point) = snapshot_within(log, last).await?.filter(|point| point.seq > from.seq) else {
                     return Ok(CaughtUp::NeedsSnapshot);
                 };
                 from = point;
-                match listing.plan(from.seq, &bad_objects.bad) {
+                match listing.plan(from.seq, bad_objects.keys()) {
                     Err(ReadError::Gap { .. }) => return Ok(CaughtUp::NeedsSnapshot),
                     plan => plan?,
                 }
@@ -194,7 +199,7 @@ pub async fn catch_up(
 
         match read_plan(log, &plan, &mut from, sink).await {
             Ok(()) => {
-                for wrong in &bad_objects.passed_over {
+                for wrong in bad_objects.errors() {
                     tracing::warn!(
                         event = "object_wrong_in_log",
                         %wrong,
@@ -204,7 +209,7 @@ pub async fn catch_up(
                 return Ok(CaughtUp::End(from));
             }
             Err(RestoreError::Read(error)) => {
-                bad_objects.note(error)?;
+                bad_objects.record_failed_read(error)?;
             }
             Err(error) => return Err(error),
         }
@@ -227,51 +232,6 @@ struct RestorePath {
     restored_to: Option<LogPoint>,
     /// The state is known to reach at least this far.
     reach: LogIndex,
-}
-
-/// Objects that could not be read.
-#[derive(Default)]
-struct BadObjects {
-    /// Keys to avoid.
-    bad: HashSet<String>,
-    /// Keys that were found missing once.
-    missing_once: HashSet<String>,
-    /// The errors of the keys in `bad`.
-    passed_over: Vec<ReadError>,
-}
-
-/// How to proceed after an object could not be read.
-#[derive(PartialEq, Eq)]
-enum Next {
-    /// Look for a path that avoids it.
-    Bad,
-    /// The listing is stale: list again.
-    Relist,
-}
-
-impl BadObjects {
-    /// Records a bad object. Other errors end the search.
-    ///
-    /// An object counts as bad only when it is found missing a second time. The first time, another node may have
-    /// garbage-collected it after the listing, because another object covers it, so the caller must list again. If it
-    /// is then neither listed nor covered, the log has a gap.
-    fn note(&mut self, error: ReadError) -> Result<Next, RestoreError> {
-        if let ReadError::Missing { key } = &error
-            && self.missing_once.insert(key.clone())
-        {
-            tracing::debug!(%error, "listing again to check whether the object is deleted or unreferenced");
-            return Ok(Next::Relist);
-        }
-        match error.key() {
-            Some(key) if self.bad.insert(key.to_string()) => {
-                // Debug level: the caller reports it once, however many paths are tried.
-                tracing::debug!(%error, "looking for an alternative restore path");
-                self.passed_over.push(error);
-                Ok(Next::Bad)
-            }
-            _ => Err(error.into()),
-        }
-    }
 }
 
 /// Searches for a restore path that avoids the known bad objects.
@@ -300,7 +260,7 @@ impl<'a> Search<'a> {
         for &index in snapshots.iter().rev() {
             let manifest = match self.manifest(index).await? {
                 Ok(manifest) => manifest,
-                Err(Next::Bad) => continue,
+                Err(Next::Avoid) => continue,
                 Err(Next::Relist) => return Ok(None),
             };
 
@@ -322,7 +282,7 @@ impl<'a> Search<'a> {
                 .into());
             }
 
-            if let Some(part) = manifest.parts.iter().find(|part| self.bad_objects.bad.contains(&part.key)) {
+            if let Some(part) = manifest.parts.iter().find(|part| self.bad_objects.keys().contains(&part.key)) {
                 tracing::debug!(%index, part = %part.key, "snapshot skipped");
                 continue;
             }
@@ -336,7 +296,7 @@ impl<'a> Search<'a> {
             Ok(plan) => Ok(Some(RestorePath { snapshot: None, plan, restored_to: None, reach })),
             Err(error) => {
                 let error = gap.unwrap_or(error);
-                if self.bad_objects.passed_over.is_empty() {
+                if self.bad_objects.errors().is_empty() {
                     Err(error.into())
                 } else {
                     Err(self.give_up(error.to_string()))
@@ -360,13 +320,13 @@ impl<'a> Search<'a> {
     }
 
     fn plan(&self, listing: &LogListing, after: ChunkSeq) -> Result<Vec<Source>, ReadError> {
-        listing.plan(after, &self.bad_objects.bad)
+        listing.plan(after, self.bad_objects.keys())
     }
 
     /// A snapshot's manifest, or how to proceed if it is unreadable.
     async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Next>, RestoreError> {
-        if self.bad_objects.bad.contains(&layout::snapshot_manifest(index)) {
-            return Ok(Err(Next::Bad));
+        if self.bad_objects.keys().contains(&layout::snapshot_manifest(index)) {
+            return Ok(Err(Next::Avoid));
         }
         if let Some(manifest) = self.manifests.get(&index) {
             return Ok(Ok(manifest.clone()));
@@ -377,18 +337,18 @@ impl<'a> Search<'a> {
                 self.manifests.insert(index, manifest.clone());
                 Ok(Ok(manifest))
             }
-            Err(error) => self.bad_objects.note(error).map(Err),
+            Err(error) => self.bad_objects.record_failed_read(error).map(Err).map_err(Into::into),
         }
     }
 
-    fn give_up(&mut self, otherwise: String) -> RestoreError {
-        if self.bad_objects.passed_over.is_empty() {
-            return RestoreError::Read(ReadError::bad(layout::LOG, otherwise));
+    fn give_up(&self, otherwise: String) -> RestoreError {
+        match self.bad_objects.errors().first() {
+            Some(bad) => RestoreError::NoWay { bad: bad.clone(), otherwise },
+            None => RestoreError::Read(ReadError::bad(layout::LOG, otherwise)),
         }
-        RestoreError::NoWay { bad: self.bad_objects.passed_over.swap_remove(0), otherwise }
     }
 
-    fn ends_early(&mut self, end: &LogPoint, reach: LogIndex) -> RestoreError {
+    fn ends_early(&self, end: &LogPoint, reach: LogIndex) -> RestoreError {
         let text = format!("it ends at index {}, a snapshot reaches index {reach}", end.last_index);
         self.give_up(text)
     }
