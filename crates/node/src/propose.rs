@@ -94,10 +94,10 @@ impl Proposer {
 
         let proposal = self.metrics.proposal();
         // Not in a function of its own, whose future would store the request once more.
-        let time = WriteTimer::begin(&self.metrics, &primary);
+        let timer = WriteTimer::begin(&self.metrics, &primary);
         let needs_confirmation = confirmation_rule(&primary.publisher);
         let mut result = self.send(&primary, request, Some(permit), reservation).await;
-        time.ended(&result);
+        timer.ended(&result);
 
         // Boxed to keep this rare path out of every write's future.
         if needs_confirmation(&result)
@@ -195,9 +195,10 @@ impl Proposer {
                 permit.leave_window();
             }
 
+            // What an earlier attempt has read is valid only within its term.
             let earlier = proposal.from_disk.take().filter(|earlier| earlier.term == term);
-            let nothing = || Box::new(FromDisk { term, values: Fetched::new(), is_measured: false });
-            let from_disk = proposal.from_disk.insert(earlier.unwrap_or_else(nothing));
+            let empty = || Box::new(FromDisk { term, values: Fetched::new(), is_measured: false });
+            let from_disk = proposal.from_disk.insert(earlier.unwrap_or_else(empty));
             tokio::select! {
                 biased;
                 // The write had no effect, so it can be forwarded.

@@ -302,6 +302,7 @@ impl Applier {
                     }
                     let applied = store.apply(entry.clone())?;
                     let end = Position(store.next_position().0 - 1);
+                    // The state and the database must give each row the same position.
                     if entry.index == stored.index && end != stored.position {
                         return Err(StepError::Misplaced { index: entry.index, stored: stored.position, applied: end });
                     }
@@ -312,6 +313,7 @@ impl Applier {
                 // Values that are not stored yet stay in memory until a later step.
                 let end = Position(store.next_position().0 - 1);
                 store.written_through(rules::evictable_through(end, stored.position));
+                // The positions can be compared only once the database has this entry.
                 if index > stored.index {
                     self.unchecked.lock().get_or_insert((index, end));
                 }

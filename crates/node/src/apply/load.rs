@@ -97,11 +97,12 @@ fn load_rows(
         ..ScanOptions::default()
     };
 
-    let mut seen = 0_u64;
+    let mut rows_seen = 0_u64;
     let scanned = readers.scan(options, |row| {
-        seen += 1;
+        rows_seen += 1;
         yield_point();
-        if seen.is_multiple_of(STARVATION_CHECK_ROWS) && is_starved() {
+        if rows_seen.is_multiple_of(STARVATION_CHECK_ROWS) && is_starved() {
+            // The caller retries at normal priority.
             return Err(StartError::LeftOut);
         }
         if row.index > end.index { Ok(()) } else { load_row(&mut store, row) }

@@ -79,6 +79,7 @@ impl Request {
         }
 
         // An entry's rows are stored atomically, so the last revision in the database is complete.
+        // Returning false ends the scan.
         let collect = |collected: &mut Collected, row: RowMeta<'_>| {
             if row.revision > collected.batch.through {
                 let is_done = collected.bytes >= self.bytes_max || collected.has_skipped(skips_max);
@@ -99,7 +100,7 @@ impl Request {
         readers.collect_after(Position(first.0 - 1), || self.nothing(), collect)
     }
 
-    /// Adds whole revisions of `changes` with their values, until the batch is full.
+    /// Adds whole revisions of `changes` with their values, until the batch is full. The inner error is a missing row.
     fn add_changes(
         &self,
         mut collected: Collected,
@@ -118,13 +119,13 @@ impl Request {
                 collected.batch.through = event.kv.mod_revision;
             }
 
-            if let Some(at) = stored_at(&event.kv) {
+            if let Some(position) = stored_at(&event.kv) {
                 if values.len() == 0 {
                     values = readers.values(unread, self.bytes_max)?.into_iter();
                     unread = &unread[values.len()..];
                 }
                 let Some(value) = values.next().flatten() else {
-                    return Ok(Err(HistoryError(format!("the row at position {at} is missing"))));
+                    return Ok(Err(HistoryError(format!("the row at position {position} is missing"))));
                 };
                 event.kv.value = ValueRef::Here(value);
             }

@@ -31,7 +31,7 @@ impl AutoCompactor {
     }
 
     /// Requests a compaction every `compaction_interval` while this node is Primary, keeping `compaction_retention` and
-    /// what live watches need. Replicas sample revisions and note compactions too. Otherwise nothing would be compacted
+    /// what live watches need. Replicas sample revisions and track compactions too. Otherwise nothing would be compacted
     /// if no Primary lasted as long as the retention or the interval.
     async fn request(&self) {
         let interval = self.interval;
@@ -41,18 +41,19 @@ impl AutoCompactor {
         }
 
         // Sample often enough to keep the retention accurate to within a tenth.
-        let pause = (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
+        let sample_interval =
+            (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
         let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
         let mut previous_term = None;
-        let mut next = Instant::now();
+        let mut due_at = Instant::now();
         let mut compacted = self.state.compact_revision();
         let mut compacted_at = Instant::now();
 
         loop {
-            tokio::time::sleep(pause.min(TICK_MAX)).await;
+            tokio::time::sleep(sample_interval.min(TICK_MAX)).await;
             self.state.store.writer_passed().await;
 
-            if samples.back().is_none_or(|(at, _)| at.elapsed() >= pause) {
+            if samples.back().is_none_or(|(at, _)| at.elapsed() >= sample_interval) {
                 samples.push_back((Instant::now(), self.state.revision()));
             }
             if self.state.compact_revision() != compacted {
@@ -70,13 +71,13 @@ impl AutoCompactor {
                 // Give the other nodes, whose watches count too, time to follow the new Primary.
                 let delay = if compacted_at.elapsed() >= interval { interval.min(OVERDUE_DELAY) } else { interval };
                 previous_term = primary_term;
-                next = Instant::now() + delay;
+                due_at = Instant::now() + delay;
             }
 
-            if primary_term.is_none() || Instant::now() < next || self.state.store.records().is_migrating() {
+            if primary_term.is_none() || Instant::now() < due_at || self.state.store.records().is_migrating() {
                 continue;
             }
-            next = Instant::now() + interval;
+            due_at = Instant::now() + interval;
 
             let Some(&(_, target)) = samples.front().filter(|(at, _)| at.elapsed() >= retention) else { continue };
             if target <= self.state.compact_revision() || target.0 <= 1 {

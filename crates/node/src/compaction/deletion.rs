@@ -1,6 +1,6 @@
 //! Deletes released rows from the local database, once the bucket has the entries that released them.
 
-use super::release::{ReleaseCause, Released};
+use super::release::{Outcome, ReleaseCause, Released};
 use super::rules;
 use crate::apply::AppliedState;
 use crate::apply::store::Generation;
@@ -24,8 +24,9 @@ use tokio::time::Instant;
 /// Batches of released rows that may wait, at 8 bytes of memory a row. A disk fills first; further rows would stay in the
 /// state and count against the quota.
 const QUEUED_BATCHES_MAX: usize = 1 << 20;
-/// Rows deleted per commit (initial, maximum). Small batches keep writes from waiting long.
-const DELETE_ROWS: (usize, usize) = (50, 500);
+/// Rows deleted per commit. Small batches keep writes from waiting long.
+const DELETE_ROWS_INITIAL: usize = 50;
+const DELETE_ROWS_MAX: usize = 500;
 /// A batch that takes longer is followed by a smaller one. Each row may cost a read on a slow disk, and a batch that
 /// took 4 s would look like a stalled disk.
 const DELETE_TIME: Duration = Duration::from_millis(500);
@@ -62,12 +63,12 @@ impl RowDeleter {
     }
 
     async fn delete_released(&self, mut queue: mpsc::Receiver<Released>) {
-        let mut batch_rows = DELETE_ROWS.0;
+        let mut batch_rows = DELETE_ROWS_INITIAL;
         while let Some(mut released) = queue.recv().await {
-            let is_deleted = loop {
+            let outcome = loop {
                 let began = Instant::now();
                 match self.delete_rows(&mut released, &mut batch_rows).await {
-                    Ok(is_deleted) => break is_deleted,
+                    Ok(outcome) => break outcome,
                     Err(_) if self.host.is_stopping() || self.host.is_ended() => return,
                     Err(reason) => {
                         self.error.set(&reason);
@@ -82,7 +83,9 @@ impl RowDeleter {
 
             // Not 0 if a snapshot has replaced the rows.
             self.local.usage.deleted(released.footprint);
-            if let (true, ReleaseCause::Compacted { revision, began, rows, versions }) = (is_deleted, released.cause) {
+            if outcome == Outcome::Done
+                && let ReleaseCause::Compacted { revision, began, rows, versions } = released.cause
+            {
                 let took = began.elapsed();
                 let seconds = took.as_secs_f64();
                 tracing::info!(
@@ -98,7 +101,7 @@ impl RowDeleter {
                 // Update the size first: a waiter may want to use the freed space.
                 self.local.measure_size().await;
                 self.compacted.send_replace(revision);
-                batch_rows = DELETE_ROWS.0;
+                batch_rows = DELETE_ROWS_INITIAL;
             }
         }
     }
@@ -127,27 +130,25 @@ impl RowDeleter {
         Ok(())
     }
 
-    /// Deletes the rows, and lowers their footprint as it goes. Returns false if a snapshot has replaced the local database;
-    /// the new state then releases them again.
-    async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, TaskError> {
-        let state = released.state;
-        let visible = released.logged;
-        if let Some(index) = rules::upload_before_deletion(visible) {
+    /// Deletes the rows, and lowers their footprint as it goes.
+    async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<Outcome, TaskError> {
+        let Released { generation, logged, .. } = *released;
+        if let Some(index) = rules::upload_before_deletion(logged) {
             self.driver.wait_uploaded(index).await?;
         }
         failpoint::hit("compaction.logged");
         if released.rows.is_empty() {
-            return Ok(!self.state.store.is_replaced(state));
+            return Ok(if self.state.store.is_replaced(generation) { Outcome::Replaced } else { Outcome::Done });
         }
 
-        self.record_uploaded(state, visible).await?;
+        self.record_uploaded(generation, logged).await?;
         self.state.store.readers_passed().await;
         simulation::hold_at(Point::RowDeletion).await;
 
         // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;
         if matches!(released.cause, ReleaseCause::Superseded) {
-            self.state.store.write().deleting_superseded_rows(visible);
+            self.state.store.write().deleting_superseded_rows(logged);
         }
 
         let mut rest = &released.rows[..];
@@ -155,6 +156,7 @@ impl RowDeleter {
             let (rows, later) = rest.split_at(rest.len().min(*batch_rows));
             rest = later;
 
+            // A scan in progress, such as a snapshot's, must still see these rows, so copy them for it.
             if self.local.readers.has_stable_scans() {
                 let readers = self.local.readers.clone();
                 let rows = rows.to_vec();
@@ -172,14 +174,14 @@ impl RowDeleter {
                 let footprint = released.footprint;
                 let deleted = self.log_thread.with(move |db| {
                     // Check on the thread that installs snapshots.
-                    if !rules::may_delete(&store, state) {
+                    if !rules::may_delete(&store, generation) {
                         return Ok(None);
                     }
 
                     let started = Instant::now();
                     // The compaction that released the rows is visible: a restart must not roll back past it (R8).
                     let batch =
-                        localdb::Batch { delete: &delete, visible_index: Some(visible), ..localdb::Batch::default() };
+                        localdb::Batch { delete: &delete, visible_index: Some(logged), ..localdb::Batch::default() };
                     let before = readers.footprint();
                     db.commit(&batch)?;
 
@@ -189,15 +191,15 @@ impl RowDeleter {
                     Ok::<_, localdb::Error>(Some((started.elapsed(), freed)))
                 });
 
-                match deleted.await {
-                    Ok(Ok(Some((took, freed)))) => {
+                match deleted.await? {
+                    Ok(Some((took, freed))) => {
                         released.footprint -= freed;
                         self.metrics.etcd.db_compaction_pauses.observe_duration(took);
                         *batch_rows = next_batch_rows(*batch_rows, took);
                         break;
                     }
-                    Ok(Ok(None)) => return Ok(false),
-                    Ok(Err(error)) if error.is_transient() => {
+                    Ok(None) => return Ok(Outcome::Replaced),
+                    Err(error) if error.is_transient() => {
                         // Keep retrying: the rows are already out of the index, so nothing else would delete them.
                         tracing::warn!(
                             event = "compaction_waits",
@@ -206,11 +208,10 @@ impl RowDeleter {
                         );
                         tokio::time::sleep(Duration::from_secs(1)).await;
                     }
-                    Ok(Err(error)) => {
+                    Err(error) => {
                         self.driver.halt(format!("local database: {error}"));
                         return Err(error.into());
                     }
-                    Err(gone) => return Err(gone.into()),
                 }
             }
 
@@ -219,13 +220,13 @@ impl RowDeleter {
             tokio::time::sleep(DELETE_PAUSE).await;
         }
 
-        Ok(true)
+        Ok(Outcome::Done)
     }
 }
 
 /// The size of the next batch, after a batch of up to `rows` rows took `took`.
 fn next_batch_rows(rows: usize, took: Duration) -> usize {
-    if took > DELETE_TIME { (rows / 2).max(1) } else { (rows * 2).min(DELETE_ROWS.1) }
+    if took > DELETE_TIME { (rows / 2).max(1) } else { (rows * 2).min(DELETE_ROWS_MAX) }
 }
 
 #[cfg(test)]
@@ -241,7 +242,7 @@ mod tests {
     fn delete_batches_stay_far_below_the_hung_disk_threshold() {
         // A disk that reads a hundred pages per second, and one without latency.
         for (per_row, most) in [(10, 100), (0, 500)] {
-            let mut rows = DELETE_ROWS.0;
+            let mut rows = DELETE_ROWS_INITIAL;
             let mut largest = 0;
             for _ in 0..20 {
                 let took = Duration::from_millis(per_row * rows as u64);

@@ -74,13 +74,13 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
     let failed = |error: netsy_localdb::Error| NodeError::Database(error.to_string());
     // A simulation must not depend on the real clock, or on the checkpoint thread.
     let is_real = simulation::current().is_none();
-    let mut pages = 1;
-    let mut next_check = Instant::now();
+    let mut paced_pages = 1;
+    let mut next_fit_check = Instant::now();
     loop {
         let began = Instant::now();
-        let mut step_pages = pages;
-        if pace.finishes_at_once && began >= next_check {
-            next_check = began + AT_ONCE_CHECK_INTERVAL;
+        let mut step_pages = paced_pages;
+        if pace.finishes_at_once && began >= next_fit_check {
+            next_fit_check = began + AT_ONCE_CHECK_INTERVAL;
             if fits_one_commit(local).await {
                 step_pages = u32::MAX;
             }
@@ -90,14 +90,16 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
             let before = thread_cpu_time();
             (db.vacuum_step(step_pages), thread_cpu_time() - before)
         });
-        let (step, took) = step.await?;
+        let (step, cpu_time) = step.await?;
         let step = step.map_err(failed)?;
-        pages = pace.next_step(pages, if is_real { took } else { Duration::ZERO });
+        paced_pages = pace.next_step(paced_pages, if is_real { cpu_time } else { Duration::ZERO });
         if step.freed_pages == 0 || step.left_pages == 0 {
             break;
         }
         tokio::time::sleep(STEP_PAUSE.max(began.elapsed() * pace.pause_factor)).await;
     }
+
+    // `shrink_files` returns false until a checkpoint has truncated the file.
     let deadline = Instant::now() + TRUNCATION_WAIT;
     while is_real && !log_thread.with(|db| db.shrink_files()).await?.map_err(failed)? && Instant::now() < deadline {
         tokio::time::sleep(TRUNCATION_POLL).await;

@@ -31,7 +31,7 @@ const SUPERSEDED_ROWS_MIN: usize = 1024;
 
 /// Rows that the state no longer refers to, in the order in which they must be deleted.
 pub(super) struct Released {
-    pub(super) state: Generation,
+    pub(super) generation: Generation,
     /// The entries that released the rows end here.
     pub(super) logged: LogIndex,
     pub(super) rows: Vec<Position>,
@@ -48,6 +48,14 @@ pub(super) enum ReleaseCause {
     Compacted { revision: Revision, began: Instant, rows: usize, versions: u64 },
     /// Later rows of the same system records, leases or alarms.
     Superseded,
+}
+
+/// How a release or a deletion of rows ended.
+#[derive(PartialEq, Eq)]
+pub(super) enum Outcome {
+    Done,
+    /// A snapshot has replaced the state and the database. The new state releases its rows again.
+    Replaced,
 }
 
 /// The rows that a compaction has taken out of the index, which it scans by key.
@@ -83,18 +91,22 @@ impl RowDeleter {
     /// Runs until the node stops or `queue` is closed.
     pub(super) async fn release(&self, queue: mpsc::Sender<Released>) -> Result<(), NodeError> {
         let mut compact_revisions = self.state.watch_compact_revision();
-        let mut finished: Option<(Generation, Revision)> = None;
+        let mut last_released: Option<(Generation, Revision)> = None;
         loop {
-            let (state, revision, logged) = {
+            let (generation, revision, logged) = {
                 let store = self.state.store.read();
                 (store.generation(), store.compact_revision(), store.visible_index())
             };
-            if finished != Some((state, revision)) {
-                self.local.usage.set_knows_released(finished.is_some_and(|(known, _)| known == state));
-                if revision >= Revision(0) && !self.release_compacted(&queue, state, revision, logged).await? {
+            if last_released != Some((generation, revision)) {
+                // A new state's released rows are unknown until its newest compaction has been repeated.
+                self.local.usage.set_knows_released(last_released.is_some_and(|(known, _)| known == generation));
+                let is_compacted = revision >= Revision(0);
+                if is_compacted
+                    && self.release_compacted(&queue, generation, revision, logged).await? == Outcome::Replaced
+                {
                     continue;
                 }
-                finished = Some((state, revision));
+                last_released = Some((generation, revision));
                 self.local.usage.set_knows_released(true);
             }
 
@@ -109,20 +121,19 @@ impl RowDeleter {
         }
     }
 
-    /// Releases the rows of the compaction at `revision`, which is applied as of entry `logged`. Returns false if a snapshot
-    /// has replaced `state`.
+    /// Releases the rows of the compaction at `revision`, which is applied as of entry `logged`.
     async fn release_compacted(
         &self,
         queue: &mpsc::Sender<Released>,
-        state: Generation,
+        generation: Generation,
         revision: Revision,
         logged: LogIndex,
-    ) -> Result<bool, NodeError> {
+    ) -> Result<Outcome, NodeError> {
         let began = Instant::now();
         let mut removed = Removed::default();
-        let mut total = 0;
+        let mut total_rows = 0;
         let mut versions = 0;
-        let mut locked = Duration::ZERO;
+        let mut lock_time = Duration::ZERO;
 
         let (through, dead_by) = rules::release_bounds(revision, logged);
         if let Some(index) = rules::upload_before_release(logged) {
@@ -136,38 +147,39 @@ impl RowDeleter {
 
             let (step, step_versions) = {
                 let mut store = self.state.store.write();
-                if store.generation() != state {
-                    return Ok(false);
+                if store.generation() != generation {
+                    return Ok(Outcome::Replaced);
                 }
                 let step_began = Instant::now();
                 let before = store.compacted_versions();
                 let step = store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by);
-                locked += step_began.elapsed();
+                lock_time += step_began.elapsed();
                 let step_versions = store.compacted_versions() - before;
                 SharedStore::end_step(store);
                 (step, step_versions)
             };
             failpoint::hit("compaction.index-step");
 
-            total += step.removed.len();
+            total_rows += step.removed.len();
             versions += step_versions;
             removed.extend(&step.removed, step_versions as usize);
-            if removed.rows.len() >= if step.done || step.waiting { 1 } else { limit(SORTED_ROWS_MAX, 16) } {
+            let enqueue_threshold = if step.done || step.waiting { 1 } else { limit(SORTED_ROWS_MAX, 16) };
+            if removed.rows.len() >= enqueue_threshold {
                 let removed = std::mem::take(&mut removed);
                 let rows = blocking(move || removed.into_deletion_order()).await.map_err(|_| Unavailable::Stopped)?;
                 for batch in rows.chunks(limit(BATCH_ROWS, 4)) {
-                    self.enqueue(queue, state, logged, batch.to_vec(), ReleaseCause::Compacting).await?;
+                    self.enqueue(queue, generation, logged, batch.to_vec(), ReleaseCause::Compacting).await?;
                 }
             }
 
             if step.done {
-                self.metrics.etcd.index_compaction_pauses.observe_duration(locked);
+                self.metrics.etcd.index_compaction_pauses.observe_duration(lock_time);
 
                 // The last step may release no rows, so an empty batch marks the end. The queue is ordered: the
                 // compaction is reported as done only after all of its rows are deleted.
-                let cause = ReleaseCause::Compacted { revision, began, rows: total, versions };
-                self.enqueue(queue, state, logged, Vec::new(), cause).await?;
-                return Ok(true);
+                let cause = ReleaseCause::Compacted { revision, began, rows: total_rows, versions };
+                self.enqueue(queue, generation, logged, Vec::new(), cause).await?;
+                return Ok(Outcome::Done);
             }
             if step.waiting {
                 // A long-running read still needs these rows.
@@ -178,7 +190,7 @@ impl RowDeleter {
     }
 
     async fn release_superseded(&self, queue: &mpsc::Sender<Released>) -> Result<(), NodeError> {
-        let (state, logged) = {
+        let (generation, logged) = {
             let store = self.state.store.read();
             if !store.has_superseded_rows(limit(SUPERSEDED_ROWS_MIN, 16)) {
                 return Ok(());
@@ -188,12 +200,16 @@ impl RowDeleter {
         loop {
             let rows = {
                 let mut store = self.state.store.write();
-                if store.generation() == state { store.take_superseded_rows(BATCH_ROWS, logged) } else { Vec::new() }
+                if store.generation() == generation {
+                    store.take_superseded_rows(BATCH_ROWS, logged)
+                } else {
+                    Vec::new()
+                }
             };
             if rows.is_empty() {
                 return Ok(());
             }
-            self.enqueue(queue, state, logged, rows, ReleaseCause::Superseded).await?;
+            self.enqueue(queue, generation, logged, rows, ReleaseCause::Superseded).await?;
         }
     }
 
@@ -201,7 +217,7 @@ impl RowDeleter {
     async fn enqueue(
         &self,
         queue: &mpsc::Sender<Released>,
-        state: Generation,
+        generation: Generation,
         logged: LogIndex,
         mut rows: Vec<Position>,
         cause: ReleaseCause,
@@ -217,7 +233,8 @@ impl RowDeleter {
         });
         self.local.usage.release(footprint);
         rows.shrink_to_fit();
-        Ok(queue.send(Released { state, logged, rows, footprint, cause }).await.map_err(|_| Unavailable::Stopped)?)
+        let released = Released { generation, logged, rows, footprint, cause };
+        Ok(queue.send(released).await.map_err(|_| Unavailable::Stopped)?)
     }
 }
 

@@ -15,14 +15,15 @@ use tokio::sync::oneshot;
 const CREATE_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 impl Driver {
+    /// Runs `request` in a task, and reports its result to the engine.
     pub(super) fn begin_call(&self, call: CallId, request: BucketCall) {
         let (cancel, mut cancelled) = oneshot::channel();
         let subject = Subject::of(&request);
         self.context.health.faults.begun(subject);
 
-        let loads = matches!(request, BucketCall::LoadLog);
+        let is_load = matches!(request, BucketCall::LoadLog);
         let creates_cluster = matches!(request, BucketCall::SwapManifest { expected: None, .. });
-        let cancellable = loads || matches!(request, BucketCall::CreateSeal { .. });
+        let cancellable = is_load || matches!(request, BucketCall::CreateSeal { .. });
         if cancellable {
             self.cancellations.lock().insert(call, cancel);
         }
@@ -39,9 +40,10 @@ impl Driver {
                 Response::Other(result) => result,
             };
             let progress = &driver.workers.loader.progress;
-            driver.context.health.faults.ended(subject, result, loads && progress.is_refused_here());
+            driver.context.health.faults.ended(subject, result, is_load && progress.is_refused_here());
 
-            let pause = if loads { progress.pause_after(result) } else { Duration::ZERO };
+            // The engine retries at once, so back off before reporting a refusal.
+            let pause = if is_load { progress.pause_after(result) } else { Duration::ZERO };
             if !pause.is_zero() {
                 let _ = tokio::time::timeout(pause, cancelled).await;
             }

@@ -246,6 +246,7 @@ impl Driver {
     fn queue_outputs(&self, engine: &mut Engine, payload: &mut Payload) -> Queued {
         let log_thread = &self.workers.log_thread;
         let mut queued = Queued::default();
+        // The driver's queue is locked at the first push, and stays locked until the end.
         let mut outputs = None;
         let mut push = |output| outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(output);
         let has_panicked = self.context.host.has_panicked();

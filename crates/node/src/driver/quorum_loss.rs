@@ -147,22 +147,23 @@ impl QuorumLoss {
         let lost = status.quorum_lost.as_ref()?;
         let manifest = status.manifest.as_ref()?;
 
-        let is_stopped = manifest.voters.is_empty();
+        let is_cluster_stopped = manifest.voters.is_empty();
         let mut missing = Vec::new();
         let mut silent = Vec::new();
         for voter in manifest.election_participants().filter(|v| lost.missing.contains(&v.node_id)) {
-            let other =
+            let has_other_database =
                 status.nodes.iter().any(|n| n.node.node_id == voter.node_id && n.node.incarnation != voter.incarnation);
-            let why = match (other, manifest.is_voter(voter)) {
-                (true, _) if is_stopped => "runs with a different database",
-                (false, _) if is_stopped => "does not respond",
+            // A participant that is not a voter has the log that a recovery kept.
+            let why = match (has_other_database, manifest.is_voter(voter)) {
+                (true, _) if is_cluster_stopped => "runs with a different database",
+                (false, _) if is_cluster_stopped => "does not respond",
                 (true, true) => "runs with a different database than the one that holds its vote",
                 (true, false) => "runs with a different database than the one that a recovery kept",
                 (false, true) => "does not respond",
                 (false, false) => "does not respond, and has the log that a recovery kept",
             };
             missing.push(format!("{} ({why})", voter.node_id));
-            if !other {
+            if !has_other_database {
                 silent.push(voter.node_id.clone());
             }
         }
@@ -187,18 +188,18 @@ impl QuorumLoss {
             self.remedy(&lost.missing, &silent)
         };
 
-        if is_stopped {
+        if is_cluster_stopped {
             return Some(format!(
                 "quorum lost: the cluster was stopped, and needs the database of the member that stopped last; \
                  missing: {missing}. {remedy}"
             ));
         }
 
-        let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
+        let voters: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
         Some(format!(
             "quorum lost: of the voters {} {} must respond with the database that holds their vote; responding: {}; \
              missing: {missing}. {remedy}",
-            names(&all),
+            names(&voters),
             lost.needed,
             names(&lost.answered),
         ))

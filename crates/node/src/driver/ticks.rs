@@ -47,17 +47,15 @@ pub(super) struct WatchNeeds {
 
 impl Driver {
     pub(super) async fn run_ticks(&self) {
-        let heartbeat = self.context.config.heartbeat_interval;
+        let heartbeat_interval = self.context.config.heartbeat_interval;
         let missed_max = self.context.config.degradation_count;
-        let interval = (heartbeat * missed_max.clamp(2, 10) / 20).min(INTERVAL_MAX);
-        let interval = interval.max(heartbeat / 10).max(Duration::from_millis(1));
+        let interval = (heartbeat_interval * missed_max.clamp(2, 10) / 20).min(INTERVAL_MAX);
+        let interval = interval.max(heartbeat_interval / 10).max(Duration::from_millis(1));
 
-        let mut heartbeat_at = boot_millis();
+        let mut last_heartbeat_ms = boot_millis();
         loop {
-            if Duration::from_millis(boot_millis().saturating_sub(heartbeat_at))
-                >= self.context.config.heartbeat_interval
-            {
-                heartbeat_at = boot_millis();
+            if Duration::from_millis(boot_millis().saturating_sub(last_heartbeat_ms)) >= heartbeat_interval {
+                last_heartbeat_ms = boot_millis();
                 // As in etcd, a follower reports only its own failed messages.
                 if self.role.is_primary() || !self.role.has_leader() {
                     self.workers.peers.count_unsent_heartbeats(&self.context.registry);
@@ -74,6 +72,7 @@ impl Driver {
                 biased;
                 () = self.context.host.wait_ended() => return,
                 () = tokio::time::sleep(pause) => self.tick(),
+                // The engine has requested a new deadline. Put back the deadline that was taken above, in case it is earlier.
                 () = self.timer.changed.notified() => if let Some(at) = deadline {
                     self.timer.keep_earlier(at);
                 },

@@ -92,14 +92,14 @@ impl Node {
     /// Returns a hash and the generation of its state. The hash is valid only if that state was not replaced meanwhile.
     async fn hash_kv_once(&self, revision: Revision) -> Result<(HashKvResult, Generation), NodeError> {
         let _deletions_guard = self.components.local.deletions.lock().await;
-        let (mut hasher, last, state) = {
+        let (mut hasher, applied_index, generation) = {
             let store = self.components.state.store.read();
             let hasher = HashKv::new(&store, revision)?;
             (hasher, store.visible_index(), store.generation())
         };
 
         // Applied entries may not be in the local database yet.
-        self.components.local.wait_durable(last).await?;
+        self.components.local.wait_durable(applied_index).await?;
 
         let compact_revision = hasher.compact_revision();
         let hash_revision = hasher.revision();
@@ -108,6 +108,7 @@ impl Node {
         let hashed = netsy_runtime::spawn_blocking(move || {
             let mut after = Position(0);
             loop {
+                // Returning false ends the step. A step without rows ends the hash.
                 let step = readers.collect_after(after, HashStep::new, |step, row| {
                     if row.revision > hash_revision {
                         return false;
@@ -130,7 +131,7 @@ impl Node {
 
         let failed = |e: String| NodeError::Database(e);
         let hash = hashed.await.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))?;
-        Ok((HashKvResult { hash, compact_revision, hash_revision }, state))
+        Ok((HashKvResult { hash, compact_revision, hash_revision }, generation))
     }
 
     /// Scans all rows for the prefixes with the most bytes. The caller must check that the client may read every key.

@@ -53,12 +53,15 @@ impl Integrity {
                 Err(TaskError::Missing("no other node is connected".to_owned()))
             };
 
+            // A comparison scans the whole database, so a larger database is compared less often.
             let after_scan = pause_after(self.local.readers.row_count(), self.local.readers.footprint());
-            pause = interval.max(match outcome {
+            let pause_for_size = match outcome {
                 Ok(Verdict::Confirmed | Verdict::ConfirmedByMajority) => after_scan,
                 _ if !has_source => Duration::ZERO,
                 _ => after_scan.min(RETRY_PAUSE_MAX),
-            });
+            };
+            pause = interval.max(pause_for_size);
+
             match outcome {
                 // If the bucket is the wrong one, a node that rebuilds from it would be wrong again.
                 Ok(Verdict::ConfirmedByMajority) if self.driver.role().is_primary() => repair().await,

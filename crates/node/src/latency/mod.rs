@@ -169,6 +169,7 @@ impl LatencyMonitor {
         comparison.slowness = compare::slowness(voters, me);
     }
 
+    /// Transfers leadership to the voter that `gain` names, once there has been a gain for [`BETTER_FOR`].
     async fn transfer_if_due(&self, gain: Option<Gain>, better_since: &mut Option<Instant>) {
         let now = Instant::now();
         let role = self.driver.role();

@@ -167,7 +167,8 @@ impl Leases {
         timers.renew(id, boot_millis)
     }
 
-    /// Renews a lease locally. Also returns the last log index on which the result depends.
+    /// Renews a lease locally. Returns its TTL in seconds, or `None` if it is gone, and the last log index on which that
+    /// result depends.
     async fn renew(&self, primary: &Primary, id: LeaseId) -> Result<(Option<i64>, LogIndex), NodeError> {
         if let Some((ttl_seconds, depends_on)) = self.renew_timer(primary, id) {
             self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);

@@ -79,13 +79,14 @@ impl Remains {
             Some(newest) => unless_lost(log.read_chunk(newest.seq).await)?,
             None => None,
         };
-        let snapshot = unless_lost(newest_snapshot(log.bucket(), log.cluster_id()).await)?.map(|found| found.covers());
+        let snapshot =
+            unless_lost(newest_snapshot(log.bucket(), log.cluster_id()).await)?.map(|manifest| manifest.covers());
 
-        let is_reused = match chunk.as_ref().and_then(|chunk| chunk.entries.last()) {
+        let is_term_reused = match chunk.as_ref().and_then(|chunk| chunk.entries.last()) {
             Some(last) => has_other_time(readers.clone(), last.index, last.time).await?,
             None => false,
         };
-        let chunk = chunk.filter(|chunk| is_reused || is_ahead(chunk, (term, session), term_at));
+        let chunk = chunk.filter(|chunk| is_term_reused || is_ahead(chunk, (term, session), term_at));
 
         let describe = |what, index, term| format!("{what} ends at entry {index}, and was written in term {term}");
         let ahead = match (chunk, snapshot) {
@@ -171,8 +172,8 @@ impl Loader {
             Remains::read(&self.object_log, &self.local.readers, (term, self.registry.me.session), &term_at).await?;
         // Fails if those were another cluster's objects.
         self.registry.store.read().await?;
-        if let Some(found) = remains.ahead {
-            driver.bucket_is_ahead(term, &found);
+        if let Some(object_ahead) = remains.ahead {
+            driver.bucket_is_ahead(term, &object_ahead);
             return Ok(BucketResult::Unknown);
         }
 
@@ -187,8 +188,9 @@ impl Loader {
         let applied = self.state.applied_index();
         let readers = self.local.readers.clone();
         // No chunk has this number, so its term only has to be one that does not depose this node.
-        let end = move |index| Uploaded { seq, term: Term(term.0 - 1), index };
-        let point = self.log_thread.with(move |db| point_at(db, &readers, end(applied.min(db.end().index)))).await??;
+        let end_at = move |index| Uploaded { seq, term: Term(term.0 - 1), index };
+        let point =
+            self.log_thread.with(move |db| point_at(db, &readers, end_at(applied.min(db.end().index)))).await??;
         let Some(point) = point else { return Ok(BucketResult::Unknown) };
 
         let revision = point.revision.0;

@@ -155,24 +155,25 @@ impl Loader {
     /// Prefetches the first LIST of a likely takeover (decision 0012). In a leadership transfer, `source` is the outgoing
     /// Primary and the end of its log.
     pub(crate) fn list_ahead(self: &Arc<Self>, source: Option<(NodeId, Run)>) {
-        let (found, listing) = oneshot::channel();
+        let (send_listing, listing) = oneshot::channel();
         *self.progress.prefetch.lock() = Some(Prefetch { begun: Instant::now(), listing });
 
-        let lister = self.clone();
+        let loader = self.clone();
         self.host.spawn("the LIST of a take-over", async move {
             let list = async {
-                let Some(from) = lister.newest_known_point().await? else { return Ok(None) };
+                let Some(from) = loader.newest_known_point().await? else { return Ok(None) };
                 let after = listed_after(from.seq);
-                Ok(Some((after, lister.object_log.list_chunks(after).await?)))
+                Ok(Some((after, loader.object_log.list_chunks(after).await?)))
             };
             let last_chunk = async {
                 let (primary, end) = source?;
-                last_chunk::request(&lister.peers, &primary, end).await
+                last_chunk::request(&loader.peers, &primary, end).await
             };
 
             let (mut listed, last_chunk): (Result<_, StartError>, _) = futures::join!(list, last_chunk);
+            // The outgoing Primary's last chunk may have been uploaded after the LIST.
             if let (Ok(Some((_, listing))), Some(last)) = (&mut listed, last_chunk) {
-                lister.local.observe_uploaded(last);
+                loader.local.observe_uploaded(last);
                 if listing.end().next() == last.seq {
                     listing.chunks.push(ListedChunk { seq: last.seq, bytes: 0 });
                 }
@@ -180,7 +181,7 @@ impl Loader {
 
             match listed {
                 // Sending fails if the takeover did not wait for it.
-                Ok(Some(listing)) => drop(found.send(listing)),
+                Ok(Some(listing)) => drop(send_listing.send(listing)),
                 Ok(None) => {}
                 // The takeover issues its own LIST and reports that result.
                 Err(error) => tracing::debug!(%error, "could not list the object log ahead of a takeover"),
@@ -234,22 +235,23 @@ impl Loader {
         }
     }
 
+    /// Loads the object log, and decides how to continue if the bucket has lost objects.
     async fn load_from_bucket(&self, driver: &dyn LoadEvents, call: CallId) -> BucketResult {
-        let _awaited = driver.is_elected().then(Urgent::begin);
+        let _urgent = driver.is_elected().then(Urgent::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();
         let reach = self.registry.store.reach();
-        let has_lost =
+        let shows_loss =
             |loaded: &_| self.registry.store.authority() == Authority::Disks && gap::has_lost_objects(loaded, reach);
 
         let mut loaded = self.load_whole(driver, call, &mut waiting).await;
-        if loaded.is_ok() && has_lost(&loaded) {
+        if loaded.is_ok() && shows_loss(&loaded) {
             // The first attempt may have used a prefetched listing.
             loaded = self.load_whole(driver, call, &mut waiting).await;
         }
 
         // R29: the voters' disks hold the log, whatever the bucket has lost.
-        if has_lost(&loaded) {
+        if shows_loss(&loaded) {
             if let Some(term) = driver.leads_from_disks()
                 && rules::continues_after_gap()
             {
@@ -271,7 +273,7 @@ impl Loader {
                 }
             }
 
-            // After a failure the node stays, because the voters may still elect.
+            // `Diverged` would halt this node below. It must keep running, because the voters may still elect.
             loaded = loaded.map_err(|error| match error {
                 StartError::Diverged(why) => StartError::Config(why),
                 other => other,
@@ -281,11 +283,11 @@ impl Loader {
         self.metrics.log_reads.ended(began, &loaded);
         record_outcome(&mut waiting, loaded.as_ref().err());
 
-        let state = &self.progress;
+        let progress = &self.progress;
         match loaded {
             Ok(point) => {
-                state.disk_full.store(false, Ordering::Relaxed);
-                *state.loaded.lock() = Some(point);
+                progress.disk_full.store(false, Ordering::Relaxed);
+                *progress.loaded.lock() = Some(point);
                 self.local.observe_uploaded(point);
                 failpoint::hit("start.adopted");
                 BucketResult::Loaded((point.seq.0 > 0).then(|| fact(&point)))
@@ -296,7 +298,7 @@ impl Loader {
                 BucketResult::Unknown
             }
             Err(error) => {
-                state.record_failure(&error);
+                progress.record_failure(&error);
                 if let StartError::Diverged(why) = &error {
                     driver.halt(why.clone());
                 }
@@ -317,16 +319,16 @@ impl Loader {
             Some(reach) if rules::must_check_reach(driver.is_elected()) => Some(reach),
             _ => None,
         };
-        let unreached =
+        let missed_reach =
             |end: &LogPoint| reach.filter(|r| r.last_index > end.last_index.max(self.local.durable_index()));
 
         let mut end = self.load(driver, call, waiting).await?;
-        if unreached(&end).is_some() {
+        if missed_reach(&end).is_some() {
             // The first attempt may have used a prefetched listing.
             end = self.load(driver, call, waiting).await?;
         }
 
-        let Some(reach) = unreached(&end) else { return Ok(end) };
+        let Some(reach) = missed_reach(&end) else { return Ok(end) };
         Err(StartError::Config(format!(
             "the object log in {} is incomplete: it ends at entry {} (revision {}), but is known to have reached entry {} \
              (revision {}). Put the missing objects back or finish the copy; to continue without them, run `netsy restore \
@@ -339,6 +341,7 @@ impl Loader {
         )))
     }
 
+    /// Catches up from the newest known point, or else restores from the newest snapshot. Returns the object log's end.
     async fn load(
         &self,
         driver: &dyn LoadEvents,
@@ -367,7 +370,7 @@ impl Loader {
                         from.seq
                     )));
                 }
-                Err(error) => return Err(sink.unwrap(error)),
+                Err(error) => return Err(sink.into_error(error)),
             }
         }
 
@@ -377,13 +380,13 @@ impl Loader {
             Ok(restored) => restored,
             Err(error) => {
                 // Keep the part of the log that was read, so that the next attempt resumes there.
-                if sink.error.is_none()
-                    && sink.building.as_ref().is_some_and(|building| matches!(building.covers, Covers::Log(_)))
-                {
+                let is_building_from_log =
+                    sink.building.as_ref().is_some_and(|building| matches!(building.covers, Covers::Log(_)));
+                if sink.error.is_none() && is_building_from_log {
                     sink.install().await?;
                     sink.stored().await?;
                 }
-                return Err(sink.unwrap(error));
+                return Err(sink.into_error(error));
             }
         };
 

@@ -153,10 +153,12 @@ impl<'a, 'c> EngineSink<'a, 'c> {
     }
 
     /// The sink's own error if it has one, otherwise the restore's.
-    pub(super) fn unwrap(self, error: RestoreError) -> StartError {
+    pub(super) fn into_error(self, error: RestoreError) -> StartError {
         self.error.unwrap_or(StartError::Restore(error))
     }
 
+    /// Starts to build a new database: from `snapshot`, unless the local log has its last entry, or from a long object
+    /// log if the local database is empty. Otherwise the entries go to the live database.
     pub(super) async fn begin(
         &mut self,
         snapshot: Option<&SnapshotManifest>,
@@ -169,10 +171,11 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         failpoint::hit("restore.begun");
 
         let Some(manifest) = snapshot else {
-            let empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
+            let is_empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
             // After a full disk, write through the database instead, which keeps its progress and waits for free space.
-            let fits = !self.loader.progress.disk_full.load(Ordering::Relaxed);
-            if log_bytes >= limit(BUILT_FROM_BYTES, 2 << 10) && fits && self.loader.log_thread.with(empty).await? {
+            let may_fit = !self.loader.progress.disk_full.load(Ordering::Relaxed);
+            let is_long = log_bytes >= limit(BUILT_FROM_BYTES, 2 << 10);
+            if is_long && may_fit && self.loader.log_thread.with(is_empty).await? {
                 tracing::info!(event = "restore_from_log_begun", "restoring from the object log alone");
                 let built = self.loader.log_thread.with(|db| db.begin_restore()).await??;
                 self.building = Some(Building { built, began: Instant::now(), covers: Covers::Log(LogPoint::START) });
@@ -239,6 +242,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         self.offer(LogPiece::Snapshot { covers: fact(&covers), runs }, payload).await
     }
 
+    /// Adds `entries` to the database that is being built, if any, and otherwise offers them to the engine.
     pub(super) async fn entries(
         &mut self,
         entries: &[Arc<Entry>],
@@ -255,17 +259,17 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             return Ok(());
         }
 
-        if let Some(own) = self.loader.local.term_starts.conflict_in(entries) {
-            self.driver.term_reused(self.call, own);
-            return Err(StartError::Local(format!("the object log has another term {} than this node", own.term)));
+        if let Some(local) = self.loader.local.term_starts.conflict_in(entries) {
+            self.driver.term_reused(self.call, local);
+            return Err(StartError::Local(format!("the object log has another term {} than this node", local.term)));
         }
 
-        let before = LogIndex(end.last_index.0 - entries.len() as u64);
+        let prev_index = LogIndex(end.last_index.0 - entries.len() as u64);
         let prev_term = if entries.is_empty() {
             end.last_term
         } else {
             // Ask the engine, because the database may be a few parts behind.
-            self.driver.term_at(before).unwrap_or_default()
+            self.driver.term_at(prev_index).unwrap_or_default()
         };
 
         let runs = runs_of(entries);
@@ -273,7 +277,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             .iter()
             .map(|chunk| ChunkMeta { seq: chunk.seq, term: chunk.term, last_index: chunk.last_index })
             .collect();
-        let prev = Run { term: prev_term, last_index: before };
+        let prev = Run { term: prev_term, last_index: prev_index };
         let payload = Payload { entries: entries.to_vec(), ..Payload::default() };
         self.offer(LogPiece::Chunks { chunks, prev, runs }, payload).await
     }

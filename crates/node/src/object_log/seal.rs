@@ -24,12 +24,13 @@ impl Loader {
         seq: ChunkSeq,
         term: Term,
     ) -> BucketResult {
+        // The empty task returns once the log thread has run its queue, including any truncation.
         if rules::seal_awaits_truncation() && self.log_thread.with(|_| ()).await.is_err() {
             return BucketResult::Unknown;
         }
 
-        let state = &self.progress;
-        let Some(mut point) = *state.loaded.lock() else {
+        let progress = &self.progress;
+        let Some(mut point) = *progress.loaded.lock() else {
             return BucketResult::Refused("cannot seal the object log before reading it".to_string());
         };
         if point.seq.next() != seq {
@@ -41,9 +42,10 @@ impl Loader {
 
         // Every attempt uses the same bytes (R3). A seal after a gap may have the same number and another index (R29).
         let wanted = (seq, term, point.last_index);
-        let known = state.seal.lock().clone().filter(|(_, after)| (after.seq, after.term, after.last_index) == wanted);
-        let (seal, after) = match known {
-            Some(known) => known,
+        let cached =
+            progress.seal.lock().clone().filter(|(_, sealed)| (sealed.seq, sealed.term, sealed.last_index) == wanted);
+        let (seal, sealed) = match cached {
+            Some(cached) => cached,
             None => {
                 let writer = ChunkWriter::new(&self.registry, term);
                 let seal = match NewChunk::encode(writer.meta_after(&point), &[]) {
@@ -51,7 +53,7 @@ impl Loader {
                     Err(error) => return BucketResult::Refused(error.to_string()),
                 };
                 let encoded = (seal, writer.point_after(&point, &[]));
-                *state.seal.lock() = Some(encoded.clone());
+                *progress.seal.lock() = Some(encoded.clone());
                 encoded
             }
         };
@@ -63,21 +65,22 @@ impl Loader {
         match created {
             Ok(Created::Landed) => {
                 failpoint::hit("start.sealed");
-                BucketResult::Sealed(fact(&after))
+                BucketResult::Sealed(fact(&sealed))
             }
             Ok(Created::CleanedUp) => BucketResult::SealCleanedUp,
+            // Another chunk has the seal's number. Store its entries and advance `point`, so that the next seal follows it.
             Ok(Created::Taken(chunk)) => {
                 let piece = ReadPiece::from_chunk(layout::chunk(chunk.meta.seq), *chunk);
-                let taken = async {
-                    let skip = point.follow(&piece)?;
-                    let entries = piece.entries.get(skip..).unwrap_or_default();
+                let adopt_chunk = async {
+                    let known_entries = point.follow(&piece)?;
+                    let entries = piece.entries.get(known_entries..).unwrap_or_default();
                     let mut sink = EngineSink::new(self, driver, call, &mut waiting);
                     sink.entries(entries, &piece.chunks, &point).await?;
                     sink.stored().await
                 };
-                match taken.await {
+                match adopt_chunk.await {
                     Ok(()) => {
-                        *state.loaded.lock() = Some(point);
+                        *progress.loaded.lock() = Some(point);
                         BucketResult::SealTaken(fact(&point))
                     }
                     Err(error) => failed_call(error),

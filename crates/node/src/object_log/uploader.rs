@@ -135,6 +135,7 @@ impl Uploader {
         Ok(Some(primary.uploads.begin_stored(read)))
     }
 
+    /// Uploads `entries` as the next chunk. Retries until the outcome is known or the uploader must exit.
     async fn upload(
         &self,
         primary: &Primary,
@@ -182,7 +183,7 @@ impl Uploader {
 
         let _uploading = self.uploading.lock().await;
         let mut request = self.health.log.call();
-        let uploads = self.traced(primary, &next, entry_count, size);
+        let spans = self.traced(primary, &next, entry_count, size);
         let mut refusal_logged_at = None::<Instant>;
         let mut refused_since = None::<Instant>;
 
@@ -211,19 +212,16 @@ impl Uploader {
                 }
                 // Rejections are retried too: credentials may be rotating, or the clock may be wrong after a suspend.
                 Err(ReadError::Store(error)) => {
-                    let alone = !self.peers.any_connected();
-                    if error.is_retryable() {
-                        refused_since = None;
-                    }
-                    let persistent = !error.is_retryable()
-                        && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX;
-                    if persistent && !alone && primary.uploads.is_immediate() {
+                    let has_peers = self.peers.any_connected();
+                    let is_refused = !error.is_retryable();
+                    refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
+                    let is_persistent = refused_since.is_some_and(|since| since.elapsed() >= REFUSED_MAX);
+                    if is_persistent && has_peers && primary.uploads.is_immediate() {
                         // No write is acknowledged without the bucket, and another node may have access.
                         return Err(UploadEnd::Failed(error.to_string()));
                     }
 
-                    if !error.is_retryable() && refusal_logged_at.is_none_or(|at| at.elapsed() >= REFUSED_LOG_INTERVAL)
-                    {
+                    if is_refused && refusal_logged_at.is_none_or(|at| at.elapsed() >= REFUSED_LOG_INTERVAL) {
                         refusal_logged_at = Some(Instant::now());
                         tracing::error!(
                             event = "upload_refused",
@@ -246,14 +244,14 @@ impl Uploader {
             }
         }
         request.responded();
-        drop(uploads);
+        drop(spans);
         failpoint::hit("upload.after-create");
 
-        let call = started.elapsed();
+        let took = started.elapsed();
         let waiting = primary.uploads.chunk_uploaded();
-        tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk uploaded");
-        batching.uploaded(Instant::now(), call, entry_count, waiting);
-        self.metrics.chunk_creates.observe_duration(call);
+        tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, call = ?took, "chunk uploaded");
+        batching.uploaded(Instant::now(), took, entry_count, waiting);
+        self.metrics.chunk_creates.observe_duration(took);
         self.metrics.chunks.fetch_add(1, Ordering::Relaxed);
         self.metrics.chunk_bytes.fetch_add(size, Ordering::Relaxed);
 

@@ -195,6 +195,7 @@ impl ResponseBudget {
         true
     }
 
+    /// Grows `reservation` to `bytes`, from `pool` or with the overflow slot, whichever is free first.
     async fn wait(&self, pool: Pool, reservation: &mut Reservation, bytes: usize) -> Result<(), NodeError> {
         if bytes > self.sizes.overflow {
             return Err(NodeError::ResponseTooLarge { bytes_max: self.sizes.overflow });

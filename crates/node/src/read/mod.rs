@@ -96,15 +96,15 @@ impl Reader {
         may_be_short: bool,
         reservation: &mut Reservation,
     ) -> Result<(TxnResult, Revision), ReadFailure> {
-        let (mut reader, mut done, epoch) = self.txn_begin(request, reservation.flow()).await?;
+        let (mut reader, mut is_scanned, epoch) = self.txn_begin(request, reservation.flow()).await?;
         loop {
             self.reserve_keys(may_be_short, reservation, reader.needed_bytes()).await?;
-            if done {
+            if is_scanned {
                 break;
             }
             tokio::task::yield_now().await;
             simulation::delay(Work::Preemption).await;
-            done = self.step(&epoch, |store| reader.step(store, keys_per_step()))?;
+            is_scanned = self.step(&epoch, |store| reader.step(store, keys_per_step()))?;
         }
 
         let wanted = reader.wanted();

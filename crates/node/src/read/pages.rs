@@ -66,20 +66,21 @@ impl RangePages {
         }
     }
 
+    /// Returns the keys that the previous step of the scan collected, after taking the next step.
     async fn try_next(&mut self, keys: usize, reservation: &mut Reservation) -> Result<Option<RangeResult>, NodeError> {
         loop {
             let Some((mut reader, epoch)) = self.reading.take() else {
                 return Ok(None);
             };
-            let at = reader.revision();
+            let revision = reader.revision();
             if self.done {
                 let mut page = reader.finish();
-                self.fill(&mut page, epoch, at, reservation).await?;
+                self.fill(&mut page, epoch, revision, reservation).await?;
                 return Ok(Some(page));
             }
 
             let mut page = RangeResult { kvs: reader.take_page(), ..RangeResult::default() };
-            let next = {
+            let next_epoch = {
                 let store = self.source.state.store.read();
                 if store.generation() != epoch.state() {
                     reader.resume_in(&store)?;
@@ -87,14 +88,14 @@ impl RangePages {
                 self.done = reader.step(&store, keys.clamp(1, KEYS_PER_STEP))?;
                 store.epoch()
             };
-            self.reading = Some((reader, next));
+            self.reading = Some((reader, next_epoch));
 
             if page.kvs.is_empty() {
                 // Past the limit, the scan only counts keys.
                 tokio::task::yield_now().await;
                 continue;
             }
-            self.fill(&mut page, epoch, at, reservation).await?;
+            self.fill(&mut page, epoch, revision, reservation).await?;
             return Ok(Some(page));
         }
     }

@@ -115,37 +115,40 @@ impl Reader {
         let mut bytes = before;
         let mut length = Length::Unknown;
         // Each lane is the range of `at` that it has yet to read, and its values so far.
-        let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, FEW_VALUES_MAX));
-        let lane = |start: usize| {
-            let unread = start..at.len().min(start + lane_values);
+        let values_per_lane = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, FEW_VALUES_MAX));
+        let lane_from = |start: usize| {
+            let unread = start..at.len().min(start + values_per_lane);
             let values = Vec::with_capacity(unread.len());
             (unread, values)
         };
-        let mut lanes: Vec<_> = (0..at.len()).step_by(lane_values).map(lane).collect();
+        let mut lanes: Vec<_> = (0..at.len()).step_by(values_per_lane).map(lane_from).collect();
         loop {
-            let open: Vec<_> = lanes.iter_mut().filter(|(unread, _)| !unread.is_empty()).collect();
-            if open.is_empty() {
+            let unfinished: Vec<_> = lanes.iter_mut().filter(|(unread, _)| !unread.is_empty()).collect();
+            if unfinished.is_empty() {
                 break;
             }
-            let wanted = bytes + open.len() * READ_BYTES;
-            if length == Length::Unknown
-                && (reservation.is_provisional() || !self.budget.try_resize(pool, reservation, wanted))
-            {
+            let wanted = bytes + unfinished.len() * READ_BYTES;
+            // Measure the response only if it cannot simply reserve the memory for the next reads.
+            let must_measure = length == Length::Unknown
+                && (reservation.is_provisional() || !self.budget.try_resize(pool, reservation, wanted));
+            if must_measure {
                 length =
                     if bytes > short_max { Length::Long } else { self.measure(at.clone(), before, short_max).await? };
             }
             match length {
+                // `try_resize` has reserved the memory.
                 Length::Unknown => {}
                 Length::Short(total) => self.reserve(Pool::Reserve, reservation, total).await?,
                 Length::Long => self.reserve(pool, reservation, wanted).await?,
             }
-            let reads = open.iter().map(|(unread, _)| {
+
+            let reads = unfinished.iter().map(|(unread, _)| {
                 let at = at.clone();
                 let unread = unread.clone();
                 self.local.client_reads.run(move |readers| readers.values(&at[unread], READ_BYTES))
             });
             let reads = futures::future::try_join_all(reads.collect::<Vec<_>>()).await?;
-            for ((unread, values), read) in open.into_iter().zip(reads) {
+            for ((unread, values), read) in unfinished.into_iter().zip(reads) {
                 for value in read {
                     let value = value.ok_or_else(|| ReadFailure::RowMissing {
                         state: epoch.state(),
@@ -157,6 +160,7 @@ impl Reader {
                 }
             }
         }
+
         let pool = if bytes <= short_max { Pool::Reserve } else { pool };
         self.reserve(pool, reservation, bytes).await?;
         Ok(lanes.into_iter().map(|(_, values)| values).collect())

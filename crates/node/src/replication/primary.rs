@@ -32,7 +32,7 @@ struct SendState {
     prev: Run,
     /// The last commit index sent.
     commit: LogIndex,
-    ends: watch::Receiver<LogIndex>,
+    window_end: watch::Receiver<LogIndex>,
     unsent: Cursor,
 }
 
@@ -87,7 +87,7 @@ impl Streams {
         driver.accepted(id, hello, entry_bytes);
         tokio::select! {
             biased;
-            () = self.feed_replica(driver, id, sender, queue) => {}
+            _ = self.feed_replica(driver, id, sender, queue) => {}
             () = receive_from_replica(driver, id, from, receiver) => {}
             _ = stopping.wait_for(|stop| *stop) => {}
             () = self.host.wait_ended() => {}
@@ -96,14 +96,14 @@ impl Streams {
         driver.closed(id);
     }
 
-    /// Sends the engine's frames and, after its `Welcome`, all entries in order.
+    /// Sends the engine's frames and, after its `Welcome`, all entries in order. Returns `None` when the stream must close.
     async fn feed_replica(
         &self,
         driver: &dyn StreamEvents,
         stream: StreamId,
         sender: FrameSender<PrimaryFrame>,
         mut queue: mpsc::Receiver<ToReplica>,
-    ) {
+    ) -> Option<()> {
         let mut sending: Option<SendState> = None;
         let mut sent_tail = LogPoint::START;
         let mut applied = self.state.watch_applied();
@@ -111,16 +111,13 @@ impl Streams {
         loop {
             // The engine's frames are small, so they go first.
             while let Ok(frame) = queue.try_recv() {
-                if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
-                    return;
-                }
+                self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await?;
             }
 
             let Some(cursor) = &mut sending else {
-                let Some(frame) = queue.recv().await else { return };
-                if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
-                    return;
-                }
+                // No entries are sent before the `Welcome`.
+                let frame = queue.recv().await?;
+                self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await?;
                 continue;
             };
 
@@ -128,47 +125,28 @@ impl Streams {
                 Next::Entries(batch) => batch,
                 Next::Stored => {
                     let reading = self.read_back(cursor.prev.last_index.next());
-                    match self.send_while_waiting(&sender, &mut queue, &mut sent_tail, reading).await.flatten() {
-                        Some(batch) => batch,
-                        None => return,
-                    }
+                    self.send_while_waiting(&sender, &mut queue, &mut sent_tail, reading).await.flatten()?
                 }
                 Next::Nothing => {
                     // With no entries to carry it, a heartbeat reports a new commit index or an uploaded chunk. A
                     // replica that is elected then need not read the chunks that it knows of.
-                    if *applied.borrow_and_update() > cursor.commit || uploaded.borrow_and_update().seq > sent_tail.seq
-                    {
+                    let has_new_commit = *applied.borrow_and_update() > cursor.commit;
+                    if has_new_commit || uploaded.borrow_and_update().seq > sent_tail.seq {
                         let beat = driver.heartbeat(stream);
                         cursor.commit = beat.commit;
-                        if sender
-                            .send(&wire::from_primary(&ToReplica::Beat(beat), self.tail_update(&mut sent_tail)))
-                            .await
-                            .is_err()
-                        {
-                            return;
-                        }
+                        let frame = wire::from_primary(&ToReplica::Beat(beat), self.tail_update(&mut sent_tail));
+                        sender.send(&frame).await.ok()?;
                         continue;
                     }
 
-                    let frame = tokio::select! {
+                    tokio::select! {
                         biased;
-                        frame = queue.recv() => frame,
-                        changed = cursor.ends.changed() => match changed {
-                            Ok(()) => continue,
-                            Err(_) => return,
-                        },
-                        changed = applied.changed() => match changed {
-                            Ok(()) => continue,
-                            Err(_) => return,
-                        },
-                        changed = uploaded.changed() => match changed {
-                            Ok(()) => continue,
-                            Err(_) => return,
-                        },
-                    };
-                    let Some(frame) = frame else { return };
-                    if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
-                        return;
+                        frame = queue.recv() => {
+                            self.send_frame(driver, &sender, frame?, &mut sending, &mut sent_tail).await?;
+                        }
+                        changed = cursor.window_end.changed() => changed.ok()?,
+                        changed = applied.changed() => changed.ok()?,
+                        changed = uploaded.changed() => changed.ok()?,
                     }
                     continue;
                 }
@@ -185,30 +163,28 @@ impl Streams {
                 let encoding = spawn_blocking(move || {
                     long.encoded();
                 });
-                if self.send_while_waiting(&sender, &mut queue, &mut sent_tail, encoding).await.is_none() {
-                    return;
-                }
+                self.send_while_waiting(&sender, &mut queue, &mut sent_tail, encoding).await?;
             }
 
             simulation::delay(Work::Preemption).await;
             let beat = driver.heartbeat(stream);
             if !may_send_commit(beat.term, cursor.primary.term) {
-                return;
+                return None;
             }
 
             let runs = runs_of(&batch.entries);
-            let Some(last) = runs.last().copied() else { return };
+            let last = runs.last().copied()?;
             let head = Append { term: cursor.primary.term, prev: cursor.prev, runs, commit: beat.commit };
             simulation::observe(|| Observation::Sent { term: head.term, commit: head.commit });
             cursor.commit = head.commit;
             let head = wire::append_head(&head, self.tail_update(&mut sent_tail));
-            if sender.append(&head, batch.encoded()).await.is_err() {
-                return;
-            }
+            sender.append(&head, batch.encoded()).await.ok()?;
             cursor.prev = last;
         }
     }
 
+    /// Sends one of the engine's frames. A `Welcome` also sets where `sending` starts. Returns `None` if the stream must
+    /// close.
     async fn send_frame(
         &self,
         driver: &dyn StreamEvents,
@@ -216,26 +192,24 @@ impl Streams {
         frame: ToReplica,
         sending: &mut Option<SendState>,
         sent_tail: &mut LogPoint,
-    ) -> bool {
+    ) -> Option<()> {
         if let ToReplica::Welcome(welcome) = &frame {
-            let Some(primary) = driver.acting().filter(|primary| primary.term == welcome.term) else { return false };
-            let Some(term) = driver.term_at(welcome.common) else { return false };
-            let ends = primary.window.watch_end();
+            let primary = driver.acting().filter(|primary| primary.term == welcome.term)?;
+            let term = driver.term_at(welcome.common)?;
+            let window_end = primary.window.watch_end();
             *sending = Some(SendState {
                 unsent: primary.window.cursor(),
                 primary,
                 prev: Run { term, last_index: welcome.common },
                 commit: welcome.commit,
-                ends,
+                window_end,
             });
         }
 
         let is_first = matches!(frame, ToReplica::Welcome(_) | ToReplica::LoadObjectLog);
         let starts = if is_first { self.local.term_starts.all() } else { vec![] };
-        sender
-            .send_with(&wire::from_primary(&frame, self.tail_update(sent_tail)), &wire::term_starts(&starts))
-            .await
-            .is_ok()
+        let encoded = wire::from_primary(&frame, self.tail_update(sent_tail));
+        sender.send_with(&encoded, &wire::term_starts(&starts)).await.ok()
     }
 
     /// The object log's end, unless it has already been sent.

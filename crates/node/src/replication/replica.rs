@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Interval;
+
 /// Pause after a stream fails to open, to avoid a busy loop against a Primary that is down.
 const OPEN_PAUSE: Duration = Duration::from_millis(20);
 
@@ -92,6 +94,7 @@ impl Streams {
         }
     }
 
+    /// Decodes the Primary's frames and passes them to the driver, until the stream closes.
     async fn receive_from_primary(
         &self,
         driver: &dyn StreamEvents,
@@ -99,52 +102,42 @@ impl Streams {
         mut receiver: FrameReceiver<PrimaryFrame>,
     ) {
         let mut liveness = tokio::time::interval(self.heartbeat_interval / 2);
-        let mut partial = 0;
+        let mut partial_bytes = 0;
         loop {
             let next = tokio::select! {
                 biased;
                 next = receiver.next_with() => next,
                 _ = liveness.tick() => {
                     // Heartbeats queue behind a large entry, whose transfer may outlast the heartbeat timeout.
-                    let before = std::mem::replace(&mut partial, receiver.partial_bytes());
-                    if partial != before {
+                    let before = std::mem::replace(&mut partial_bytes, receiver.partial_bytes());
+                    if partial_bytes != before {
                         driver.heard(stream);
                     }
                     continue;
                 }
             };
-            let frame = match next {
-                Ok(Some((frame, starts))) => match self.local.term_starts.conflict_with(wire::from_term_starts(starts))
-                {
-                    Some(own) => return driver.term_reused(stream, own),
-                    None => frame,
-                },
+            let (frame, term_starts) = match next {
+                Ok(Some(received)) => received,
                 Ok(None) => return,
                 Err(lost) => {
                     tracing::debug!(%lost, "the replication stream from the Primary failed");
                     return;
                 }
             };
-            let parts = if entries_bytes(&frame) < LARGE_BYTES {
+            if let Some(local_start) = self.local.term_starts.conflict_with(wire::from_term_starts(term_starts)) {
+                return driver.term_reused(stream, local_start);
+            }
+
+            let decoded = if entries_bytes(&frame) < LARGE_BYTES {
                 wire::to_replica(frame)
             } else {
-                let mut decoding = spawn_blocking(move || wire::to_replica(frame));
-                loop {
-                    tokio::select! {
-                        biased;
-                        decoded = &mut decoding => match decoded {
-                            Ok(parts) => break parts,
-                            // A panic, which is logged separately, or the process is exiting.
-                            Err(_) => return,
-                        },
-                        // Otherwise this node would time out its Primary and receive the same entries again. It must
-                        // also keep sending its own heartbeats.
-                        _ = liveness.tick() => driver.heard(stream),
-                    }
-                }
+                let decoding = spawn_blocking(move || wire::to_replica(frame));
+                // An error is a panic, which is logged separately, or the process is exiting.
+                let Ok(decoded) = without_timing_out(driver, stream, &mut liveness, decoding).await else { return };
+                decoded
             };
-            let (frame, entries, log_end) = match parts {
-                Ok(parts) => parts,
+            let (frame, entries, log_end) = match decoded {
+                Ok(decoded) => decoded,
                 Err(error) => {
                     tracing::error!(event = "primary_not_understood", %error, "could not decode a message from the Primary");
                     return;
@@ -155,17 +148,27 @@ impl Streams {
             }
 
             if !entries.is_empty() {
-                let mut space = std::pin::pin!(self.log_thread.queue.wait_for_space());
-                loop {
-                    tokio::select! {
-                        biased;
-                        () = &mut space => break,
-                        // The delay comes from this node's slow disk; the Primary is alive.
-                        _ = liveness.tick() => driver.heard(stream),
-                    }
-                }
+                without_timing_out(driver, stream, &mut liveness, self.log_thread.queue.wait_for_space()).await;
             }
             driver.primary_frame(stream, frame, entries);
+        }
+    }
+}
+
+/// Waits for local `work`, and meanwhile reports the Primary as heard, because the delay is this node's own. Otherwise
+/// this node would time out its Primary and receive the same entries again. It must also keep sending its heartbeats.
+async fn without_timing_out<T>(
+    driver: &dyn StreamEvents,
+    stream: StreamId,
+    liveness: &mut Interval,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            _ = liveness.tick() => driver.heard(stream),
         }
     }
 }

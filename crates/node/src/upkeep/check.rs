@@ -114,7 +114,7 @@ impl BucketChecker {
         let checks = async {
             self.begin_term();
             let mut interval = INTERVAL_MIN;
-            let mut checked = None;
+            let mut last_checked_end = None;
             let mut checks_since_conditions_verified = 0;
             loop {
                 let damaged = self.snapshotter.registry.store.guard.damaged.notified();
@@ -125,16 +125,22 @@ impl BucketChecker {
                     interval = INTERVAL_MIN;
                 }
                 let uploaded = Some(self.local.uploaded());
-                let is_idle = std::mem::replace(&mut checked, uploaded) == uploaded && interval == INTERVAL_MAX;
+                let has_new_chunks = std::mem::replace(&mut last_checked_end, uploaded) != uploaded;
+                let is_idle = !has_new_chunks && interval == INTERVAL_MAX;
                 interval = (interval * 2).min(INTERVAL_MAX);
+
                 // A Primary that the manifest names has just read the control objects, for its start or its election.
-                let is_named = self.snapshotter.registry.manifest().is_some_and(|known| known.term == primary.term);
+                let is_in_manifest =
+                    self.snapshotter.registry.manifest().is_some_and(|known| known.term == primary.term);
+                let with_control = interval == INTERVAL_MAX || !is_in_manifest;
                 let budget = if is_idle { IDLE_BUDGET } else { PERIODIC_BUDGET };
-                let verdict = self.check_and_repair(budget, interval == INTERVAL_MAX || !is_named).await;
+                let verdict = self.check_and_repair(budget, with_control).await;
                 let mut passed = matches!(verdict, Verdict::Intact { .. });
+
                 checks_since_conditions_verified += 1;
-                let is_due = !is_idle || checks_since_conditions_verified >= IDLE_CHECKS_PER_CONDITION_CHECK;
-                if is_due && !matches!(verdict, Verdict::Inconclusive(_)) {
+                let are_conditions_due =
+                    !is_idle || checks_since_conditions_verified >= IDLE_CHECKS_PER_CONDITION_CHECK;
+                if are_conditions_due && !matches!(verdict, Verdict::Inconclusive(_)) {
                     let conditions_hold = self.check_conditions().await;
                     // After a failure, the next check repeats it.
                     checks_since_conditions_verified =

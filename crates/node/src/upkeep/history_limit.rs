@@ -47,8 +47,8 @@ impl Snapshotter {
         let bytes = written.saturating_add(last.earlier_log_bytes);
         let step = limit / SNAPSHOTS_PER_LIMIT;
         // The log between the two newest snapshots stays, so beyond half of the limit there is no time to rest.
-        let is_rested = Instant::now() >= last.next || bytes >= limit / 2;
-        is_rested && super::schedule::is_enough(bytes, step, last.size.1)
+        let is_rested = Instant::now() >= last.rest_until || bytes >= limit / 2;
+        is_rested && super::schedule::is_enough(bytes, step, last.rows_bytes)
     }
 
     /// Publishes the result of a garbage collection. `warned` is the time of the last warning.

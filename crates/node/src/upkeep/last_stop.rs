@@ -39,13 +39,15 @@ impl BucketChecker {
         let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time, is_rationed: false };
         let fully_read = loop {
             // The engine reads the manifest itself before it lets the node leave.
-            match self.check_and_repair(budget, false).await {
+            let with_control = false;
+            match self.check_and_repair(budget, with_control).await {
                 Verdict::Intact { fully_read } => break fully_read,
                 Verdict::Damaged(_) => return Err(self.explain(StopError::NotRepaired)),
                 Verdict::Inconclusive(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
 
+        // Retry until the bucket and the key services respond.
         while !self.check_keys(&mut UnwrapCheck::default(), Tried::Any).await {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -50,14 +50,14 @@ struct Last {
     covers: LogPoint,
     /// Its data key, if it is encrypted.
     key: Option<KeyId>,
-    /// Its row count, and the rows' size in bytes.
-    size: (u64, u64),
+    rows: u64,
+    rows_bytes: u64,
     /// The node's `entry_bytes` counter at that time.
     bytes: u64,
     /// Stored bytes of the log after it that were written before `bytes` was read.
     earlier_log_bytes: u64,
     at: Instant,
     /// The earliest time for the next snapshot, regardless of the thresholds.
-    next: Instant,
+    rest_until: Instant,
     checked: Option<CheckedSnapshot>,
 }

@@ -103,7 +103,7 @@ impl Snapshotter {
             };
             if is_stepped_by_test && let Some(last) = &mut rounds.last_snapshot {
                 // A step also ends the rest after the last snapshot, whose length depends on the machine's speed.
-                last.next = Instant::now();
+                last.rest_until = Instant::now();
             }
             pause = TICK;
 
@@ -179,7 +179,7 @@ impl Snapshotter {
         if !history.is_known {
             self.history_step(history, last, &mut round).await;
         }
-        if self.due(last, &tail) {
+        if self.is_snapshot_due(last, &tail) {
             self.snapshot_step(history, last, &mut round).await?;
         }
         if tail.seq.0.saturating_sub(merged_to.0) > merge_policy.run_chunks_min as u64 {
@@ -268,18 +268,17 @@ impl Snapshotter {
         self.driver.snapshots_failed();
     }
 
-    fn due(&self, last: &Last, tail: &LogPoint) -> bool {
+    fn is_snapshot_due(&self, last: &Last, tail: &LogPoint) -> bool {
         let config = &self.config;
         let records = tail.next_position.0.saturating_sub(last.covers.next_position.0);
         let bytes = self.entry_bytes().saturating_sub(last.bytes);
-        let (rows, rows_bytes) = last.size;
 
         // The last plaintext expires only once two encrypted snapshots exist.
         let has_plaintext = self.registry.store.encryption().is_some_and(|state| state.plaintext_remains);
         let is_plaintext_overdue = has_plaintext && last.at.elapsed() >= config.snapshot_retention;
-        let reaches_threshold = is_enough(records, config.snapshot_records, rows)
-            || is_enough(bytes, config.snapshot_bytes, rows_bytes)
-            || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, rows_bytes)
+        let reaches_threshold = is_enough(records, config.snapshot_records, last.rows)
+            || is_enough(bytes, config.snapshot_bytes, last.rows_bytes)
+            || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, last.rows_bytes)
             || is_plaintext_overdue;
 
         // Until a snapshot has the current key, everything under an earlier key, or under none, is still needed.
@@ -288,24 +287,25 @@ impl Snapshotter {
         let is_copying =
             self.state.store.records().migration().is_some_and(|migration| migration.state() == State::Copying);
 
-        records > 0
-            && !is_copying
-            && ((reaches_threshold && Instant::now() >= last.next)
-                || has_old_key
-                || self.history_needs_snapshot(last, bytes))
+        if records == 0 || is_copying {
+            return false;
+        }
+
+        let is_due_by_threshold = reaches_threshold && Instant::now() >= last.rest_until;
+        is_due_by_threshold || has_old_key || self.history_needs_snapshot(last, bytes)
     }
 
     async fn collect_garbage(
         &self,
-        cleaner: &mut GarbageCollector,
+        collector: &mut GarbageCollector,
         newest: Option<&CheckedSnapshot>,
     ) -> Result<(), TaskError> {
         hold::point("garbage-collection").await;
 
         let retention_ms = self.config.snapshot_retention.as_millis() as i64;
         let policy = GcPolicy { retention_ms, now: unix_millis(), uptime: Uptime::now() };
-        let report = cleaner.run(newest, &policy).await;
-        ages_file::save(&self.config.data_dir, cleaner.ages().clone()).await;
+        let report = collector.run(newest, &policy).await;
+        ages_file::save(&self.config.data_dir, collector.ages().clone()).await;
         let report = report.map_err(TaskError::in_step("garbage collection"))?;
         failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });
         for wrong in &report.bad {

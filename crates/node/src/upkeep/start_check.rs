@@ -67,8 +67,8 @@ impl BucketChecker {
         let outcome = check.run(self.object_log.bucket(), keyring.settings(), current, tried).await;
 
         let mut results = self.checks.results.lock();
-        let mut found = match outcome {
-            Ok(found) => found,
+        let mut keys = match outcome {
+            Ok(keys) => keys,
             Err(error) => {
                 results.status.checks_failed += 1;
                 tracing::warn!(event = "bucket_check_failed", %error, "the bucket could not be checked");
@@ -76,32 +76,32 @@ impl BucketChecker {
             }
         };
 
-        let is_final = found.unusable.as_ref().is_none_or(|error| error.kind == ErrorKind::Refused);
+        let is_final = keys.unusable.as_ref().is_none_or(|error| error.kind == ErrorKind::Refused);
         if results.keys_at > Some(began) {
             // A check that began later has overtaken this one.
             return is_final;
         }
 
-        if tried == Tried::Any && found.unusable.is_none() {
+        if tried == Tried::Any && keys.unusable.is_none() {
             if results.keys.unusable.take().is_some() {
                 // One key works again. The next periodic check finds out about the others.
                 results.keys.failing.clear();
             }
-            found.failing.clone_from(&results.keys.failing);
+            keys.failing.clone_from(&results.keys.failing);
         }
 
-        let before = (results.keys.unusable.is_some(), results.keys.failing.len());
-        if (found.unusable.is_some(), found.failing.len()) != before {
-            let reason = found.unusable.as_ref().map_or_else(|| found.failing.join("; "), |error| error.reason.clone());
+        let usability_changed = keys.unusable.is_some() != results.keys.unusable.is_some();
+        if usability_changed || keys.failing.len() != results.keys.failing.len() {
+            let reason = keys.unusable.as_ref().map_or_else(|| keys.failing.join("; "), |error| error.reason.clone());
             if reason.is_empty() {
                 tracing::info!(event = "wrapping_keys_work", "every wrapping key unwraps the data key again");
             } else {
-                let any_works = found.unusable.is_none();
+                let any_works = keys.unusable.is_none();
                 tracing::warn!(event = "wrapping_key_failed", %reason, any_works, "a stored data key was not unwrapped");
             }
         }
 
-        results.keys = found;
+        results.keys = keys;
         results.keys_at = Some(began);
         is_final
     }

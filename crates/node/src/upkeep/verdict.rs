@@ -212,7 +212,7 @@ pub(crate) fn durability(
 ) -> String {
     // A cluster that was stopped has no voters, but its Primary becomes one at once.
     let voters = manifest.voters.len().max(1);
-    let (acknowledged, promise) = match QuorumRule::new(voters, manifest.quorum, manifest.copies_min).commit {
+    let (acknowledged, guarantee) = match QuorumRule::new(voters, manifest.quorum, manifest.copies_min).commit {
         None => (format!("it is in {bucket}"), ": it survives the loss of this node and its disk".to_owned()),
         Some(1) => (
             "it is synced to this node's disk".to_owned(),
@@ -241,7 +241,7 @@ pub(crate) fn durability(
             RestoreState::Unknown => "; only the Primary checks the bucket",
             _ => "",
         };
-        format!("a write is acknowledged once {acknowledged}{promise}{caveat}")
+        format!("a write is acknowledged once {acknowledged}{guarantee}{caveat}")
     }
 }
 

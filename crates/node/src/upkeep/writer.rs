@@ -47,20 +47,17 @@ impl Snapshotter {
             Err(netsy_bucket::read::ReadError::Store(error)) if netsy_bucket::encryption::lacks_key(&error) => None,
             found => found.map_err(TaskError::in_step("the newest snapshot"))?,
         };
-        let (covers, size, age_ms) = match &found {
-            Some(manifest) => {
-                let age_ms = unix_millis().0.saturating_sub(manifest.created_at.0).max(0);
-                (manifest.covers(), (manifest.rows, manifest.rows_bytes()), age_ms)
-            }
-            None => (LogPoint::START, (0, 0), 0),
-        };
+        let covers = found.as_ref().map_or(LogPoint::START, |manifest| manifest.covers());
+        let (rows, rows_bytes) = found.as_ref().map_or((0, 0), |manifest| (manifest.rows, manifest.rows_bytes()));
+        let age_ms = found.as_ref().map_or(0, |manifest| unix_millis().0.saturating_sub(manifest.created_at.0).max(0));
         let now = Instant::now();
         let at = now.checked_sub(Duration::from_millis(age_ms as u64)).unwrap_or(now);
         if let Some(manifest) = &found {
             self.record_newest(manifest, at);
         }
         let key = if found.is_some() { self.key_of(covers).await? } else { None };
-        Ok(Last { covers, key, size, bytes: self.entry_bytes(), earlier_log_bytes: 0, at, next: now, checked: None })
+        let bytes = self.entry_bytes();
+        Ok(Last { covers, key, rows, rows_bytes, bytes, earlier_log_bytes: 0, at, rest_until: now, checked: None })
     }
 
     /// The data key of the snapshot at `covers`.
@@ -98,7 +95,7 @@ impl Snapshotter {
         let bytes = self.entry_bytes();
         self.catch_up(covers).await?;
 
-        let (state, compact_revision) = {
+        let (generation, compact_revision) = {
             let store = self.state.store.read();
             (store.generation(), self.state.compactions.at(covers.last_index))
         };
@@ -119,24 +116,24 @@ impl Snapshotter {
         failpoint::hit("snapshot.begun");
 
         let point = localdb::DigestPoint { index: covers.last_index, revision: covers.revision, compact_revision };
-        let check = SnapshotCheck::begin(&self.integrity, state, point, covers.next_position).await?;
-        let rows = check.guard(self.rows_before(state, covers.next_position));
+        let check = SnapshotCheck::begin(&self.integrity, generation, point, covers.next_position).await?;
+        let rows = check.guard(self.rows_before(generation, covers.next_position));
         drop(no_deletions);
 
         let write = async {
             // An entry that was encrypted with a new key must not be written with an older one, or with none.
             self.registry.store.read().await?;
 
-            let known = last.checked.as_ref();
+            let previous = last.checked.as_ref();
             let mut options = SnapshotOptions::default();
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
-            let written = write_snapshot(self.object_log.bucket(), spec, rows, known, options).await;
+            let written = write_snapshot(self.object_log.bucket(), spec, rows, previous, options).await;
 
             let (index, checked) = match written {
                 // An earlier attempt succeeded although it appeared to fail.
                 Err(WriteError::NotNewer { existing, .. }) => {
                     let checked =
-                        check_snapshot(self.object_log.bucket(), &self.config.cluster_id, existing, known).await;
+                        check_snapshot(self.object_log.bucket(), &self.config.cluster_id, existing, previous).await;
                     (existing, checked.map_err(WriteError::from))
                 }
                 written => (covers.last_index, written),
@@ -158,7 +155,7 @@ impl Snapshotter {
 
         // Abort if the state is replaced: the snapshot cannot succeed.
         let replaced = async {
-            while may_continue_snapshot(&self.state.store, state) {
+            while may_continue_snapshot(&self.state.store, generation) {
                 tokio::time::sleep(REPLACED_POLL_INTERVAL).await;
             }
         };
@@ -181,16 +178,16 @@ impl Snapshotter {
             "snapshot written and read back"
         );
 
-        let next = Instant::now() + took * REST_FACTOR;
-        let size = (checked.manifest().rows, checked.manifest().rows_bytes());
+        let rest_until = Instant::now() + took * REST_FACTOR;
         Ok(Some(Last {
             covers: checked.manifest().covers(),
             key: self.key_of(checked.manifest().covers()).await?,
-            size,
+            rows: checked.manifest().rows,
+            rows_bytes: checked.manifest().rows_bytes(),
             bytes,
             earlier_log_bytes: 0,
             at: started,
-            next,
+            rest_until,
             checked: Some(checked),
         }))
     }

@@ -314,7 +314,7 @@ impl Evaluator {
         let result = store.evaluate_plan(writer, primary.term, unix_millis(), plan);
         if let Some(put) = store.take_refused_puts().first() {
             // The quota of a key prefix has refused the plan.
-            self.handle.overdraft.note_refusal(put);
+            self.handle.overdraft.record_refusal(put);
         }
         let (evaluated, conflicts) = result?;
 

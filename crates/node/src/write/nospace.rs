@@ -33,7 +33,7 @@ impl Evaluator {
             if overdraft.try_charge(&refused, compacted, free_bytes) {
                 return store.waiving_quotas(&refused, evaluate);
             }
-            overdraft.note_refusal(first_refused);
+            overdraft.record_refusal(first_refused);
             return result;
         }
 
@@ -45,7 +45,7 @@ impl Evaluator {
         let evaluated = store.waiving_quotas(&[], evaluate)?;
         let wrote_record = evaluated.entry.is_some();
         if wrote_record {
-            overdraft.note_compaction_record();
+            overdraft.count_compaction_record();
         }
         Ok(evaluated)
     }

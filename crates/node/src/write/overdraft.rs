@@ -133,13 +133,13 @@ impl Overdraft {
 
     /// Counts a compaction record once it is written. With several API servers, most attempts lose their compare and
     /// write nothing.
-    pub(crate) fn note_compaction_record(&self) {
+    pub(crate) fn count_compaction_record(&self) {
         self.drawn.lock().compaction_records += 1;
     }
 
     /// Records which quota refused `put`, and logs it at a limited rate. The client gets etcd's error, which names no
     /// quota.
-    pub(crate) fn note_refusal(&self, put: &RefusedPut) {
+    pub(crate) fn record_refusal(&self, put: &RefusedPut) {
         self.refused_at.lock().insert(put.pattern.clone(), Instant::now());
         if let Some(not_logged) = self.log.allow() {
             tracing::warn!(

@@ -276,7 +276,8 @@ impl UploadBuffer {
         let bytes_before = state.bytes;
         let chunk = take(&mut state, limit);
         let chunk_bytes = bytes_before - state.bytes;
-        state.begin_upload(&chunk, chunk_bytes, false);
+        let is_read_back = false;
+        state.begin_upload(&chunk, chunk_bytes, is_read_back);
 
         // Entries that did not fit into this chunk keep their age. Otherwise the timer starts again.
         let took_all_allowed = state.first_in_memory().is_none_or(|first| first > limit);
