@@ -64,41 +64,36 @@ impl Caller {
             // This case is rare, so box it to keep every call's future small.
             Sent::Full(message) => Box::pin(self.send_later(message, deadline)).await?,
         };
-        call.sent = true;
+        call.cancels_on_drop = true;
 
         let received = match timeout_at(deadline, &mut response).await {
+            Ok(received) => received,
             // The request finished in time, and its response is still arriving.
-            Err(_) if self.response_started(call.id) => Ok(response.await),
-            received => received,
+            Err(_) if self.response_started(call.id) => response.await,
+            Err(_) => return Err(NoResponse::Deadline.into()),
         };
-
-        match received {
-            Err(_) => Err(NoResponse::Deadline.into()),
+        let Ok(result) = received else {
             // The sender was dropped with the call table, so the connection has ended.
-            Ok(Err(_)) => Err(NoResponse::Lost(Lost::Closed("the connection was dropped".into())).into()),
-            Ok(Ok(Err(lost))) => {
-                call.sent = false;
-                if self.outbox.is_taken(offset) {
-                    Err(NoResponse::Lost(lost).into())
-                } else {
-                    Err(NotSent::Lost(lost).into())
-                }
+            return Err(NoResponse::Lost(Lost::Closed("the connection was dropped".into())).into());
+        };
+        call.cancels_on_drop = false;
+
+        let (mut parts, forwarded) = match result {
+            Ok(response) => response,
+            Err(lost) if self.outbox.is_taken(offset) => return Err(NoResponse::Lost(lost).into()),
+            Err(lost) => return Err(NotSent::Lost(lost).into()),
+        };
+        match forwarded.outcome {
+            Some(forwarded::Outcome::Answer(last)) if parts.is_empty() => {
+                Ok(Outcome::Answer { begin: last, rest: parts })
             }
-            Ok(Ok(Ok((mut parts, forwarded)))) => {
-                call.sent = false;
-                match forwarded.outcome {
-                    Some(forwarded::Outcome::Answer(last)) if parts.is_empty() => {
-                        Ok(Outcome::Answer { begin: last, rest: parts })
-                    }
-                    Some(forwarded::Outcome::Answer(last)) => {
-                        parts.push(last);
-                        Ok(Outcome::Answer { begin: parts.remove(0), rest: parts })
-                    }
-                    Some(forwarded::Outcome::Status(status)) => Ok(Outcome::Status(status)),
-                    Some(forwarded::Outcome::NotRun(why)) => Err(NotSent::NotRun(why).into()),
-                    None => Err(NoResponse::Malformed.into()),
-                }
+            Some(forwarded::Outcome::Answer(last)) => {
+                parts.push(last);
+                Ok(Outcome::Answer { begin: parts.remove(0), rest: parts })
             }
+            Some(forwarded::Outcome::Status(status)) => Ok(Outcome::Status(status)),
+            Some(forwarded::Outcome::NotRun(why)) => Err(NotSent::NotRun(why).into()),
+            None => Err(NoResponse::Malformed.into()),
         }
     }
 
@@ -219,7 +214,7 @@ enum Sent {
 struct Call<'a> {
     caller: &'a Caller,
     id: u64,
-    sent: bool,
+    cancels_on_drop: bool,
 }
 
 impl<'a> Call<'a> {
@@ -232,14 +227,14 @@ impl<'a> Call<'a> {
         let id = table.next_id;
         table.next_id += 1;
         table.waiting.insert(id, Waiting { response, parts: vec![] });
-        Ok((Self { caller, id, sent: false }, receive))
+        Ok((Self { caller, id, cancels_on_drop: false }, receive))
     }
 }
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         let was_waiting = self.caller.table.lock().waiting.remove(&self.id).is_some();
-        if self.sent && was_waiting {
+        if self.cancels_on_drop && was_waiting {
             // If the outbox is full, the peer continues until the call's deadline, which it knows.
             let _ = self
                 .caller
@@ -346,11 +341,11 @@ impl CallServer {
 
     fn begin(self: &Arc<Self>, id: u64, forward: Forward) -> Result<(), Lost> {
         let bytes = forward.encoded_len();
-        let time = Duration::from_micros(forward.timeout_us).min(CALL_TIME_MAX);
+        let timeout = Duration::from_micros(forward.timeout_us).min(CALL_TIME_MAX);
         let request = ForwardRequest {
             path: forward.path,
             body: forward.body,
-            deadline: Instant::now() + time,
+            deadline: Instant::now() + timeout,
             client: forward.client,
             require_leader: forward.require_leader,
             token: forward.token,

@@ -91,7 +91,7 @@ impl Driver {
             times,
             timer: Box::pin(sleep(times.after)),
             reads_seen: 0,
-            waiting: false,
+            was_silent: false,
             pinged: None,
             round_trip,
         };
@@ -245,7 +245,7 @@ struct Keepalive {
     timer: Pin<Box<Sleep>>,
     reads_seen: u64,
     /// Nothing was read in the last interval.
-    waiting: bool,
+    was_silent: bool,
     /// When the outstanding ping was sent.
     pinged: Option<Instant>,
     round_trip: Option<RoundTrip>,
@@ -255,22 +255,14 @@ impl Keepalive {
     fn poll(&mut self, wire: &Wire<Socket>, cx: &mut Context<'_>) -> Poll<Lost> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let reads = wire.reads();
-            let silent = reads == self.reads_seen;
+            let is_silent = reads == self.reads_seen;
             self.reads_seen = reads;
-            let next = match (silent, self.waiting) {
-                (true, true) => {
-                    let silence = self.times.after + self.times.timeout;
-                    return Poll::Ready(Lost::Silent(silence.as_millis() as u64));
-                }
-                (true, false) => {
-                    self.waiting = true;
-                    self.times.timeout
-                }
-                (false, _) => {
-                    self.waiting = false;
-                    self.times.after
-                }
-            };
+            if is_silent && self.was_silent {
+                let silence = self.times.after + self.times.timeout;
+                return Poll::Ready(Lost::Silent(silence.as_millis() as u64));
+            }
+            self.was_silent = is_silent;
+            let interval = if is_silent { self.times.timeout } else { self.times.after };
 
             let now = Instant::now();
             if let Some(ping_pong) = &mut self.ping_pong
@@ -279,7 +271,7 @@ impl Keepalive {
             {
                 self.pinged = Some(now);
             }
-            self.timer.as_mut().reset(now + next);
+            self.timer.as_mut().reset(now + interval);
         }
 
         // The pong counts as a read, so it resets the silence.

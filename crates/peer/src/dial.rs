@@ -10,7 +10,7 @@ use crate::handler::{Direction, PeerEvent, Remote};
 use crate::hub::{Hub, Slot};
 use crate::inbox::Inbox;
 use crate::link::{CALLS_PATH, ClientSide, Link, SESSION_PATH, Streams, open_call};
-use crate::outbox::{Outbox, pump};
+use crate::outbox::{Half, Outbox, pump};
 use crate::reverse;
 use crate::session::{check_identity, hello, receive, validate_welcome};
 use crate::socket::prepare;
@@ -61,18 +61,19 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
         }
 
         round.sort_by_key(|address| *address != preferred);
-        let is_other = |now: &[String]| now.len() != round.len() || now.iter().any(|one| !round.contains(one));
+        let differs_from_round =
+            |new: &[String]| new.len() != round.len() || new.iter().any(|address| !round.contains(address));
         let dialled = tokio::select! {
             biased;
             _ = stopping.wait_for(Option::is_some) => return,
-            () = addresses_become(&mut addresses, is_other) => {
+            () = addresses_become(&mut addresses, differs_from_round) => {
                 failures = 0;
                 continue;
             }
             dialled = dial_any(&hub, &slot, &round) => dialled,
         };
 
-        let was_up = dialled.is_ok();
+        let has_connected = dialled.is_ok();
         match dialled {
             Ok((address, link, mut connection)) => {
                 preferred.clone_from(address);
@@ -81,11 +82,11 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
                 tracing::info!(event = "peer_outgoing_begun", peer = %node_id, address, version, software, "established TCP streaming connection with remote peer");
                 last_error = None;
 
-                let since = Instant::now();
+                let connected_at = Instant::now();
                 let lost = tokio::select! {
                     biased;
                     lost = &mut connection => lost,
-                    () = addresses_become(&mut addresses, |now| !now.contains(address)) => {
+                    () = addresses_become(&mut addresses, |new| !new.contains(address)) => {
                         link.tasks.end(Lost::Closed("it is not to be called there any more".into()));
                         connection.await
                     }
@@ -94,7 +95,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
                 tracing::info!(event = "peer_outgoing_ended", peer = %slot.node_id, address, %lost, "connection lost");
 
                 // Reconnect immediately, unless connections keep being short-lived.
-                let lasted = since.elapsed() >= hub.config.backoff_max;
+                let lasted = connected_at.elapsed() >= hub.config.backoff_max;
                 short_lived = if lasted { 0 } else { short_lived.saturating_add(1) };
                 failures = short_lived;
             }
@@ -119,8 +120,8 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
             biased;
             () = tokio::time::sleep(backoff(&hub, failures)) => {}
             // A nudge does not shorten the backoff after a short-lived connection.
-            () = slot.nudge.notified(), if !was_up => {}
-            () = addresses_become(&mut addresses, is_other) => failures = 0,
+            () = slot.nudge.notified(), if !has_connected => {}
+            () = addresses_become(&mut addresses, differs_from_round) => failures = 0,
             _ = stopping.wait_for(Option::is_some) => return,
         }
     }
@@ -170,13 +171,14 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     prepare(&stream, hub.config.keepalive_after + hub.config.keepalive_timeout)
         .map_err(|e| handshake_error(e.to_string()))?;
 
-    let too_late = || handshake_error(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
+    let timed_out = || handshake_error(format!("no response within {} ms", hub.config.greeting_timeout.as_millis()));
     let socket = match &hub.tls {
         None => Socket::Plain(stream),
         Some(tls) => {
             let failed = |error: io::Error| DialError::Tls { address: address.to_owned(), error: error.to_string() };
             let connecting = tls.connect(address, stream);
-            let (socket, identity) = timeout_at(deadline, connecting).await.map_err(|_| too_late())?.map_err(failed)?;
+            let (socket, identity) =
+                timeout_at(deadline, connecting).await.map_err(|_| timed_out())?.map_err(failed)?;
             if let Some(identity) = identity {
                 let checked = check_identity(&identity, &hub.local.cluster_id, &slot.node_id);
                 checked.map_err(|e| failed(io::Error::other(e)))?;
@@ -227,13 +229,13 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     let connection = netsy_runtime::spawn({
         let hub = hub.clone();
         async move {
-            let up = established.clone();
-            let leaving = move |lost: &Lost| {
-                if let Some(link) = &*up.lock() {
+            let closing_link = established.clone();
+            let before_close = move |lost: &Lost| {
+                if let Some(link) = &*closing_link.lock() {
                     link.stop_calls(lost);
                 }
             };
-            let ended = AssertUnwindSafe(driver.run(leaving)).catch_unwind().await;
+            let ended = AssertUnwindSafe(driver.run(before_close)).catch_unwind().await;
             let lost = ended.unwrap_or_else(|_| Lost::Closed(PANICKED.into()));
             let link = established.lock().take();
             if let Some(link) = link {
@@ -245,18 +247,14 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
 
     // Close the connection if this future is dropped, because nothing else would.
     let mut end_on_failure = EndOnDrop { hub: hub.clone(), tasks: Some(tasks) };
-    match timeout_at(deadline, handshake_done).await {
-        Ok(Ok(Ok(link))) => {
-            end_on_failure.tasks = None;
-            Ok((link, connection))
-        }
-        Ok(Ok(Err(error))) => Err(error),
+    let Ok(handshake) = timeout_at(deadline, handshake_done).await.map_err(|_| timed_out())? else {
         // The sender was dropped because the connection ended. The driver has the reason.
-        Ok(Err(_)) => Err(handshake_error(
-            connection.await.unwrap_or_else(|_| Lost::Closed("its task was ended".into())).to_string(),
-        )),
-        Err(_) => Err(too_late()),
-    }
+        let lost = connection.await.unwrap_or_else(|_| Lost::Closed("its task was ended".into()));
+        return Err(handshake_error(lost.to_string()));
+    };
+    let link = handshake?;
+    end_on_failure.tasks = None;
+    Ok((link, connection))
 }
 
 struct EndOnDrop {
@@ -368,7 +366,7 @@ impl Opening {
         session: Arc<Outbox>,
         handshake_done: oneshot::Sender<Result<Arc<Link>, DialError>>,
     ) {
-        let (link, session_inbox, calls_inbox) = match self.exchange_hello(&tasks, &session).await {
+        let (link, session_inbox, calls_response) = match self.exchange_hello(&tasks, &session).await {
             Ok(opened) => opened,
             Err(error) => {
                 // The receiver is gone if the handshake timed out.
@@ -385,11 +383,12 @@ impl Opening {
         *self.established.lock() = Some(link.clone());
         self.hub.up(&self.slot, &link);
 
-        if let (Some(client_side), (response, message_bytes_max)) = (link.client_side.get(), calls_inbox) {
+        if let Some(client_side) = link.client_side.get() {
+            let message_bytes_max = self.hub.config.message_bytes_max;
             let caller = client_side.caller.clone();
             let ended = tasks.clone();
             tasks.spawn(Box::pin(async move {
-                let lost = match response.await {
+                let lost = match calls_response.await {
                     Ok(response) => caller.receive(&mut Inbox::new(response.into_body(), message_bytes_max)).await,
                     Err(error) => Lost::Broken(error.to_string()),
                 };
@@ -402,11 +401,13 @@ impl Opening {
         tasks.end(lost);
     }
 
+    /// Sends the Hello, validates the Welcome, and opens the call stream. Returns the link, the session's inbox, and the
+    /// call stream's pending response.
     async fn exchange_hello(
         &self,
         tasks: &Arc<Tasks>,
         session: &Arc<Outbox>,
-    ) -> Result<(Arc<Link>, Inbox, (h2::client::ResponseFuture, usize)), DialError> {
+    ) -> Result<(Arc<Link>, Inbox, h2::client::ResponseFuture), DialError> {
         let config = &self.hub.config;
         let handshake_error = |error: String| DialError::Greeting { address: self.address.clone(), error };
 
@@ -416,7 +417,7 @@ impl Opening {
         session
             .push(&hello(&self.hub.local, &self.slot.node_id, &config.software))
             .map_err(|e| handshake_error(e.to_string()))?;
-        tasks.spawn_vital(pump(session.clone(), send, false));
+        tasks.spawn_vital(pump(session.clone(), send, Half::Request));
 
         let response = response.await.map_err(|e| handshake_error(e.to_string()))?;
         if response.status() != http::StatusCode::OK {
@@ -438,7 +439,7 @@ impl Opening {
         let (calls_response, calls_send) =
             open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| handshake_error(e.to_string()))?;
         let calls = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
-        tasks.spawn_vital(pump(calls.clone(), calls_send, false));
+        tasks.spawn_vital(pump(calls.clone(), calls_send, Half::Request));
 
         let link = Arc::new(Link {
             id: self.hub.next_link(),
@@ -454,7 +455,7 @@ impl Opening {
                 message_bytes_max: config.log_message_bytes_max,
             }),
         });
-        Ok((link, inbox, (calls_response, config.message_bytes_max)))
+        Ok((link, inbox, calls_response))
     }
 }
 

@@ -5,7 +5,7 @@ use crate::config::PeerConfig;
 use crate::error::{Lost, SendError};
 use crate::handler::{Direction, Handler, Remote};
 use crate::inbox::Inbox;
-use crate::outbox::{Outbox, pump};
+use crate::outbox::{Half, Outbox, pump};
 use crate::replicate::{Body, PrimaryStream, ReplicaStream};
 use crate::reverse::Offers;
 use crate::tasks::Tasks;
@@ -90,10 +90,10 @@ impl Link {
 
         let outbox = Outbox::new(client_side.backlog_bytes_max, message_bytes_max);
         let pumped = outbox.clone();
-        let is_response = self.direction == Direction::Incoming;
+        let half = if self.direction == Direction::Incoming { Half::Response } else { Half::Request };
         self.tasks.spawn(Box::pin(async move {
             // The stream's reader gets the error.
-            let _ = pump(pumped, send, is_response).await;
+            let _ = pump(pumped, send, half).await;
         }));
         Ok(PrimaryStream::new(outbox, body))
     }

@@ -14,7 +14,7 @@ use crate::link::{
     REVERSE_REPLICATE_PATH, SESSION_PATH, Streams, send_response_headers,
 };
 use crate::member_list;
-use crate::outbox::{Outbox, pump};
+use crate::outbox::{Half, Outbox, pump};
 use crate::replicate::{Body, ReplicaStream};
 use crate::reverse::{Offer, Offers};
 use crate::session::{no_hello, receive, stopping, validate_hello};
@@ -53,7 +53,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     let mut stopping = hub.stopping.subscribe();
     let mut connections = JoinSet::new();
     let pending_handshakes = PendingHandshakes::default();
-    let full = LogRateLimit::default();
+    let full_log_limit = LogRateLimit::default();
 
     loop {
         let accepted = tokio::select! {
@@ -72,7 +72,7 @@ pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
                 let addr = connection.remote;
                 let is_full = connections.len() >= hub.config.connections_max;
                 let refused = is_full && !pending_handshakes.evict_oldest();
-                if is_full && let Some(not_logged) = full.allow() {
+                if is_full && let Some(not_logged) = full_log_limit.allow() {
                     tracing::warn!(
                         event = "peer_connections_full",
                         %addr,
@@ -125,10 +125,10 @@ async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake)
         () = pending.evicted() => Ok(Err(io::Error::other("evicted by a newer connection"))),
     };
 
-    let stops = hub.stopping.borrow().is_some();
+    let is_stopping = hub.stopping.borrow().is_some();
     match handshaken {
         Err(_) => tracing::debug!(%addr, "a connection to the peer port did not complete its handshake in time"),
-        Ok(Err(_)) if stops => {
+        Ok(Err(_)) if is_stopping => {
             tracing::debug!(%addr, "a connection to the peer port did not complete its handshake before shutdown")
         }
         // In etcd mode, tools and health checks that were written for etcd connect to this port.
@@ -146,6 +146,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake)
                 );
             }
         }
+        // It was no peer's connection, and is finished.
         Ok(Ok(None)) => {}
         Ok(Ok(Some(handshaken))) => drive(hub, handshaken, addr, deadline, pending).await,
     }
@@ -153,6 +154,13 @@ async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake)
 
 fn is_not_http2(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<h2::Error>())
+}
+
+/// What the failure of a stream ends.
+#[derive(PartialEq, Eq)]
+enum OnFailure {
+    EndConnection,
+    EndStream,
 }
 
 type Handshaken = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
@@ -165,7 +173,8 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
         Some(tls) => tls.accept(connection, &hub.dialed_addresses()).await?,
     };
 
-    let mut first = None;
+    // In etcd mode, the first byte tells an HTTP/1 request for the member list from a peer's HTTP/2 preface.
+    let mut first_byte = None;
     if hub.tls.as_ref().is_some_and(PeerTls::is_by_url) {
         match socket.read_u8().await {
             Ok(member_list::FIRST_BYTE) => {
@@ -174,7 +183,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
                 }
                 return Ok(None);
             }
-            Ok(byte) => first = Some(byte),
+            Ok(byte) => first_byte = Some(byte),
             Err(error) => {
                 tracing::debug!(%error, "a connection to the peer port ended before its first byte");
                 return Ok(None);
@@ -182,7 +191,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
         }
     }
 
-    let wire = Wire::new(socket).starting_with(first);
+    let wire = Wire::new(socket).starting_with(first_byte);
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -243,7 +252,7 @@ async fn drive(
         }
     }));
 
-    let leaving = {
+    let before_close = {
         let accepting = accepting.clone();
         move |lost: &Lost| {
             if let Some(link) = &accepting.state.lock().link {
@@ -253,7 +262,7 @@ async fn drive(
     };
     let ended = tokio::select! {
         biased;
-        ended = AssertUnwindSafe(driver.run(leaving)).catch_unwind() => ended,
+        ended = AssertUnwindSafe(driver.run(before_close)).catch_unwind() => ended,
         // Skip the graceful close, which takes time.
         () = accepting.pending.evicted() => Ok(evicted()),
     };
@@ -327,7 +336,7 @@ impl Accepting {
             if std::mem::replace(&mut self.state.lock().has_session, true) {
                 return respond.send_reset(Reason::REFUSED_STREAM);
             }
-            let Some(()) = self.open(&mut respond, self.session.clone(), true) else { return };
+            let Some(()) = self.open(&mut respond, self.session.clone(), OnFailure::EndConnection) else { return };
             let this = self.clone();
             let cluster_uid = head.headers.get(CLUSTER_UID_HEADER).and_then(|uid| uid.to_str().ok()?.parse().ok());
             self.tasks.spawn(Box::pin(async move { this.session(inbox, cluster_uid).await }));
@@ -347,24 +356,24 @@ impl Accepting {
             return respond.send_reset(Reason::REFUSED_STREAM);
         };
         let config = &self.hub.config;
-        let of_log = path == REPLICATE_PATH;
-        let message_bytes_max = if of_log { config.log_message_bytes_max } else { config.message_bytes_max };
+        let is_log = path == REPLICATE_PATH;
+        let message_bytes_max = if is_log { config.log_message_bytes_max } else { config.message_bytes_max };
         let outbox = Outbox::new(config.backlog_bytes_max, message_bytes_max);
         match path {
             CALLS_PATH => {
                 if std::mem::replace(&mut self.state.lock().has_calls, true) {
                     return respond.send_reset(Reason::REFUSED_STREAM);
                 }
-                let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
+                let Some(()) = self.open(&mut respond, outbox.clone(), OnFailure::EndConnection) else { return };
                 link.serve_calls(self.hub.handler.clone(), config, inbox, outbox);
             }
             REPLICATE_PATH => {
-                let Some(()) = self.open(&mut respond, outbox.clone(), false) else { return };
+                let Some(()) = self.open(&mut respond, outbox.clone(), OnFailure::EndStream) else { return };
                 let stream = ReplicaStream::new(outbox, Body::Open(inbox));
                 link.replicate(&*self.hub.handler, stream);
             }
             REVERSE_CALLS_PATH if link.client_side.get().is_none() => {
-                let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
+                let Some(()) = self.open(&mut respond, outbox.clone(), OnFailure::EndConnection) else { return };
                 self.enable_requests(&link, outbox, inbox);
             }
             _ => respond.send_reset(Reason::REFUSED_STREAM),
@@ -394,26 +403,27 @@ impl Accepting {
         }
     }
 
-    /// Sends the response headers and starts the pump of `outbox`. The failure of a `vital` stream ends the connection.
-    fn open(&self, respond: &mut SendResponse<Bytes>, outbox: Arc<Outbox>, vital: bool) -> Option<()> {
+    /// Sends the response headers and starts the pump of `outbox`. Returns `None` if the headers cannot be sent.
+    fn open(&self, respond: &mut SendResponse<Bytes>, outbox: Arc<Outbox>, on_failure: OnFailure) -> Option<()> {
         let send = send_response_headers(respond)?;
         self.tasks.spawn_vital(async move {
-            let lost = pump(outbox, send, true).await;
-            if vital { lost } else { None }
+            let lost = pump(outbox, send, Half::Response).await;
+            if on_failure == OnFailure::EndConnection { lost } else { None }
         });
         Some(())
     }
 
+    /// Accepts or refuses the peer's Hello, then receives the session's messages until the connection ends.
     async fn session(self: Arc<Self>, mut inbox: Inbox, cluster_uid: Option<ClusterIdentity>) {
         let config = &self.hub.config;
-        let first = match timeout_at(self.deadline, inbox.next::<SessionFrame>()).await {
+        let hello = match timeout_at(self.deadline, inbox.next::<SessionFrame>()).await {
             Ok(Ok(Some(SessionFrame { kind: Some(session_frame::Kind::Hello(hello)) }))) => Some(hello),
             Ok(Err(lost @ Lost::Broken(_))) => return self.tasks.end(lost),
             Err(_) => return self.tasks.end(Lost::Closed("timed out waiting for Hello".into())),
             Ok(_) => None,
         };
 
-        let validated = match first {
+        let validated = match hello {
             None => Err(no_hello(&config.software)),
             Some(_) if self.hub.stopping.borrow().is_some() => Err(stopping(&self.hub.local, &config.software)),
             Some(hello) => validate_hello(&self.hub.local, &config.software, self.identity.as_ref(), self.addr, hello),
@@ -423,12 +433,11 @@ impl Accepting {
             Err(refusal) => return self.refuse(refusal),
         };
 
-        if let Some((theirs, own)) =
-            cluster_uid.zip(self.hub.handler.cluster_uid()).filter(|(theirs, own)| theirs != own)
-        {
+        let identities = cluster_uid.zip(self.hub.handler.cluster_uid());
+        if let Some((theirs, ours)) = identities.filter(|(theirs, ours)| theirs != ours) {
             self.hub.handler.claimed(&remote, theirs);
             let reason = format!(
-                "{} belongs to the cluster with identity {own}, and {} to the one with identity {theirs}: one of them uses \
+                "{} belongs to the cluster with identity {ours}, and {} to the one with identity {theirs}: one of them uses \
                  the wrong bucket or prefix",
                 self.hub.local.node_id, remote.node_id
             );

@@ -273,11 +273,18 @@ fn put_prefix(out: &mut BytesMut, length: usize) {
     out.put_u32(length as u32);
 }
 
+/// The half of a stream that this node sends.
+#[derive(Clone, Copy)]
+pub(crate) enum Half {
+    Request,
+    /// Ends with gRPC trailers.
+    Response,
+}
+
 /// Passes the outbox's bytes to HTTP/2 until the outbox or the stream ends.
 ///
-/// Returns the reason if the peer or the connection ended the stream. `is_response` marks the response half, which ends
-/// with gRPC trailers.
-pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_response: bool) -> Option<Lost> {
+/// Returns the reason if the peer or the connection ended the stream.
+pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, half: Half) -> Option<Lost> {
     let lost = poll_fn(|cx| {
         loop {
             match stream.poll_reset(cx) {
@@ -293,10 +300,9 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_
                 Poll::Ready(Queued::Bytes(queued)) => queued,
                 Poll::Ready(Queued::End) => {
                     // An error means that the stream has already ended.
-                    let _ = if is_response {
-                        stream.send_trailers(ok_trailers())
-                    } else {
-                        stream.send_data(Bytes::new(), true)
+                    let _ = match half {
+                        Half::Request => stream.send_data(Bytes::new(), true),
+                        Half::Response => stream.send_trailers(ok_trailers()),
                     };
                     return Poll::Ready(None);
                 }

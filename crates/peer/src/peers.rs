@@ -106,11 +106,10 @@ impl Peers {
                 tracing::error!(event = "peer_not_called", peer = %node_id, "not dialing the peer: too many node IDs are known");
                 continue;
             };
-            slot.addresses.send_if_modified(|now| std::mem::replace(now, addresses.clone()) != addresses);
+            slot.addresses.send_if_modified(|old| std::mem::replace(old, addresses.clone()) != addresses);
 
-            let mut is_dialing = slot.is_dialing.lock();
-            if !std::mem::replace(&mut *is_dialing, true) {
-                drop(is_dialing);
+            let was_dialing = std::mem::replace(&mut *slot.is_dialing.lock(), true);
+            if !was_dialing {
                 let mut tasks = self.0.tasks.lock();
                 // Reap finished tasks.
                 while tasks.try_join_next().is_some() {}

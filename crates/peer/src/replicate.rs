@@ -224,29 +224,27 @@ impl<In: Message + Default> FrameReceiver<In> {
         cx: &mut Context<'_>,
         decode: impl Fn(Bytes) -> Result<T, prost::DecodeError>,
     ) -> Poll<Result<Option<T>, Lost>> {
-        let outcome = loop {
+        let lost = loop {
             match &mut self.body {
                 Body::Expected { response, message_bytes_max } => match ready!(Pin::new(response).poll(cx)) {
                     Ok(response) => self.body = Body::Open(Inbox::new(response.into_body(), *message_bytes_max)),
-                    Err(error) => break Err(Lost::Broken(error.to_string())),
+                    Err(error) => break Lost::Broken(error.to_string()),
                 },
                 Body::Open(inbox) => match ready!(inbox.poll_next(cx)) {
                     Ok(Some(bytes)) => match decode(bytes) {
                         Ok(frame) => return Poll::Ready(Ok(Some(frame))),
-                        Err(error) => break Err(Lost::Malformed(error.to_string())),
+                        Err(error) => break Lost::Malformed(error.to_string()),
                     },
                     Ok(None) => return Poll::Ready(Ok(None)),
-                    Err(lost) => break Err(lost),
+                    Err(lost) => break lost,
                 },
-                Body::Ended(lost) => break Err(lost.clone()),
+                Body::Ended(lost) => break lost.clone(),
             }
         };
 
-        if let Err(lost) = &outcome {
-            self.body = Body::Ended(lost.clone());
-            self.outbox.close();
-        }
-        Poll::Ready(outcome)
+        self.body = Body::Ended(lost.clone());
+        self.outbox.close();
+        Poll::Ready(Err(lost))
     }
 }
 

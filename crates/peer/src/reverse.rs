@@ -7,7 +7,7 @@ use crate::error::{Lost, SendError};
 use crate::hub::Hub;
 use crate::inbox::Inbox;
 use crate::link::{Link, REVERSE_CALLS_PATH, REVERSE_REPLICATE_PATH, open_call, send_response_headers};
-use crate::outbox::{Outbox, pump};
+use crate::outbox::{Half, Outbox, pump};
 use crate::replicate::{Body, ReplicaStream};
 use bytes::Bytes;
 use h2::client::SendRequest;
@@ -69,7 +69,7 @@ fn serve_calls(hub: &Hub, link: &Link, send: SendStream<Bytes>, body: RecvStream
     let outbox = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
     let inbox = Inbox::new(body, config.message_bytes_max);
 
-    link.tasks.spawn_vital(pump(outbox.clone(), send, false));
+    link.tasks.spawn_vital(pump(outbox.clone(), send, Half::Request));
     link.serve_calls(hub.handler.clone(), config, inbox, outbox);
 }
 
@@ -83,7 +83,7 @@ fn serve_replica(hub: &Hub, link: &Link, send: SendStream<Bytes>, mut body: Recv
     let pumped = outbox.clone();
     link.tasks.spawn(Box::pin(async move {
         // The stream's reader gets the error.
-        let _ = pump(pumped, send, false).await;
+        let _ = pump(pumped, send, Half::Request).await;
         tokio::time::sleep(LINGER).await;
         drop(handle);
     }));
