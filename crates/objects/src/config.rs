@@ -1,5 +1,6 @@
 //! Object storage settings: the `storage.*` keys of the cluster file.
 
+use crate::layout;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,6 +15,10 @@ pub enum Provider {
     /// Azure Blob Storage.
     Azure,
 }
+
+/// The file provider's own directories, below `storage.path`.
+pub(crate) const LOCKS_DIRECTORY: &str = ".netsy/locks";
+pub(crate) const TEMPORARY_DIRECTORY: &str = ".netsy/tmp";
 
 /// Server-side encryption.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +97,16 @@ impl BucketConfig {
     /// For the file provider, the directory that keys are relative to.
     pub fn directory(&self) -> Option<PathBuf> {
         (self.provider == Provider::File).then(|| self.path.join(&self.key_prefix))
+    }
+
+    /// For the file provider, the directories in which a node creates files. They need not exist yet.
+    pub fn written_directories(&self) -> Vec<PathBuf> {
+        let Some(directory) = self.directory() else { return vec![] };
+        let prefixes = [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS, layout::NODES, layout::PROBE_PREFIX];
+
+        let mut written = vec![directory.clone(), self.path.join(LOCKS_DIRECTORY), self.path.join(TEMPORARY_DIRECTORY)];
+        written.extend(prefixes.map(|prefix| directory.join(prefix)));
+        written
     }
 
     /// The settings for a local directory.

@@ -81,11 +81,10 @@ impl Listener {
     /// Like [`check_free`](Self::check_free), for an address on which a process may still be listening.
     pub fn check_valid(address: &Address) -> io::Result<()> {
         match address {
-            Address::Tcp(addr) => {
-                let mut any_port = *addr;
-                any_port.set_port(0);
-                Self::check_free(&Address::Tcp(any_port))
-            }
+            Address::Tcp(_) => match Self::check_free(address) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(()),
+                checked => checked,
+            },
             Address::Unix(path) if path.symlink_metadata().is_ok() && !is_socket(path) => {
                 Err(io::ErrorKind::AddrInUse.into())
             }

@@ -224,7 +224,9 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let configured_storage = loaded.config.storage.clone();
     super::config::keep_existing_location(&mut loaded)?;
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
-    let start = listen.next_start(&loaded.config, &args.data_dir);
+    let feature_level_max = FeatureLevel(args.feature_level_max);
+    let start =
+        NextStart { feature_level_max: Some(feature_level_max), ..listen.next_start(&loaded.config, &args.data_dir) };
     if args.check {
         super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
         rehearsal::check(&start, Depth::Bucket)?;
@@ -234,7 +236,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let read_settings = settings_reader(args.cluster, args.auth, &options, configured_storage, start);
     loaded.config.clear_nospace = loaded.config.clear_nospace.or(Some(true));
     let launch = Launch {
-        feature_level_max: FeatureLevel(args.feature_level_max),
+        feature_level_max,
         resume_cluster: args.resume_cluster,
         peers,
         options,

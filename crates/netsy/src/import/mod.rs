@@ -15,7 +15,7 @@ mod marker;
 mod restore;
 
 pub use error::{HostError, ImportError};
-pub use fence::{check as check_fence, etcd_paths, is_raised as is_fenced, raise as raise_fence};
+pub use fence::{check as check_fence, etcd_paths, raise as raise_fence};
 pub use inspect::Directories;
 
 use agreement::{Choice, Relation, Reports};

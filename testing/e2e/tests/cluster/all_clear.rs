@@ -73,6 +73,34 @@ async fn a_store_in_the_data_directory_gets_no_all_clear() {
 }
 
 #[tokio::test]
+async fn a_member_that_has_just_generated_its_certificate_gets_an_all_clear() {
+    netsy_only!();
+    let store = tempfile::tempdir().unwrap();
+    let mut server = member("solo", "https", &["--auto-tls"]);
+    set_store(&mut server, store.path());
+    server.spawn();
+    await_log(&mut server, "ready to serve client requests").await;
+
+    let certificate = server.data_dir().join("fixtures/client/cert.pem").display().to_string();
+    let url = format!("https://{}", server.address());
+    retry(60, async || server.command(&["status", "--check", "--endpoints", &url, "--cacert", &certificate])).await;
+}
+
+#[test]
+fn a_check_refuses_a_feature_level_at_which_a_new_cluster_cannot_start() {
+    netsy_only!();
+    let directory = tempfile::tempdir().unwrap();
+    let passes = |level: &str| {
+        let mut command = Command::new(Kind::Netsy.binary());
+        command.env_clear().env("NETSY_STORAGE_URL", format!("file://{}/store", directory.path().display()));
+        command.args(["server", "--check", "--insecure-loopback-only", "--cluster-id=c", "--node-id=n"]);
+        command.arg("--data-dir").arg(directory.path().join("data")).args(["--feature-level-max", level]);
+        command.output().unwrap().status.success()
+    };
+    assert_eq!(["5", "6"].map(passes), [false, true]);
+}
+
+#[tokio::test]
 async fn a_cluster_file_that_no_longer_loads_is_a_problem_whose_details_only_the_log_has() {
     netsy_only!();
     let mut nodes = Nodes::new(1, "");

@@ -71,8 +71,9 @@ pub fn run(arguments: &[OsString], cli: &clap::Command) -> anyhow::Result<()> {
     report(&settings.flags, &settings.member, &settings.cluster, &warnings);
 
     let certificates = Certificates::load(&settings, &Certificates::default())?;
-    let prepared = netsy_node::prepare(next_start::of(&settings, &certificates))?;
+    let mut prepared = netsy_node::prepare(next_start::of(&settings, &certificates))?;
     let certificates = certificates.complete(&settings)?;
+    prepared.set_certificates(next_start::as_files(&certificates.clients), next_start::as_files(&certificates.peers));
 
     let Settings { flags, member, cluster, endpoints, .. } = settings;
     let launch = Launch::new(cluster.config.clone(), prepared, certificates.clients.clone().map(Tls::Etcd).as_ref())?;

@@ -8,7 +8,7 @@ use super::settings::Settings;
 use super::{endpoints, logging};
 use crate::command::rehearsal;
 use crate::import;
-use netsy_net::tls::{EtcdTls, EtcdTlsConfig, PeerTls};
+use netsy_net::tls::{CertificateFiles, EtcdTls, EtcdTlsConfig, PeerTls};
 use netsy_node::{NextStart, SettingsReader, Side};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,32 +48,33 @@ pub fn of(settings: &Settings, certificates: &Certificates) -> NextStart {
     let data_dir = &member.data_dir;
 
     let generated = client_tls.iter().chain(peer_tls).filter_map(TlsPlan::generates_in);
-    let mut written_directories: Vec<_> = generated.map(PathBuf::from).collect();
-    if !import::is_fenced(data_dir) {
-        written_directories.push(data_dir.clone());
-    }
 
     NextStart {
         cluster_id: cluster.has_explicit_id.then(|| cluster.config.cluster_id.clone()),
         log_files: logging::files(flags),
         data_dir: Some(data_dir.clone()),
-        written_directories,
+        written_directories: generated.map(PathBuf::from).collect(),
+        feature_level_max: Some(settings.feature_level_max),
         member: Some(member_flags(member, cluster, true)),
         etcd_files: Some(Arc::new(import::Directories { data_dir: data_dir.clone(), wal_dir: member.wal_dir.clone() })),
         clients: Side {
             listen: endpoints::merged(&member.listen_client),
             advertised: texts(&member.advertise_client),
-            certificates: certificates.clients.clone().map(|tls| tls as _),
+            certificates: as_files(&certificates.clients),
         },
         peers: Side {
             listen: member.listen_peer.iter().map(endpoints::listener).collect(),
             advertised: texts(&member.advertise_peer),
-            certificates: certificates.peers.clone().map(|tls| tls as _),
+            certificates: as_files(&certificates.peers),
         },
         http: endpoints::merged(&member.listen_http),
         health: endpoints::merged(&member.listen_metrics),
         ..cluster.config.next_start()
     }
+}
+
+pub fn as_files(tls: &Option<Arc<EtcdTls>>) -> Option<Arc<dyn CertificateFiles>> {
+    tls.clone().map(|tls| tls as _)
 }
 
 /// Lets the `running` member read its settings again. `key_files` are those of `--auth-token`.

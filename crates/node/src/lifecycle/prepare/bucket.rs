@@ -9,10 +9,11 @@ use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name};
 use crate::host::blocking;
 use crate::lifecycle::start::database::ClusterBinding;
-use crate::lifecycle::start::fit::{BucketView, Fit, check_name, check_not_removed};
+use crate::lifecycle::start::fit::{BucketView, Fit, check_hold, check_name, check_not_removed};
 use crate::refusal::{Refusal, StartFailure};
 use crate::telemetry::rehearsals::Step;
 use netsy_bucket::control::claim::Claim;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_bucket::control::manifest::JsonObject;
 use netsy_bucket::control::placeholder::ClusterObject;
@@ -100,7 +101,10 @@ async fn find_cluster(
     let known = running.and_then(|running| running.node.components.registry.store.newest());
     let cache = if running.is_none() { read_cache(next).await } else { None };
     let has_cluster = running.is_some() || cache.is_some();
-    let Some(bucket) = open(next, has_cluster, running).await? else { return Ok(None) };
+    let Some(bucket) = open(next, has_cluster, running).await? else {
+        check_feature_level(next, None).map_err(failed)?;
+        return Ok(None);
+    };
     let is_own_bucket = match running {
         Some(running) => is_in_use(&*bucket, next, running).await,
         None => false,
@@ -173,7 +177,8 @@ async fn open(
     let Some(directory) = storage.directory() else { return open_writable(storage).await.map(Some) };
 
     let path = directory.clone();
-    let exists = blocking(move || check_writable(&path).map(|()| path.exists())).await;
+    let written = storage.written_directories();
+    let exists = blocking(move || written.iter().try_for_each(|one| check_writable(one)).map(|()| path.exists())).await;
     if exists.map_err(failed)?.map_err(failed)? {
         netsy_objects::open_read_only(storage)
             .await
@@ -276,6 +281,8 @@ async fn check_fit(
     let cluster_id =
         adopted.map(|manifest| manifest.cluster_id.as_str()).or(configured).unwrap_or(DEFAULT_CLUSTER_NAME);
     check_name(&view, cluster_id)?;
+    let manifests = view.manifest.iter().chain(cache.map(|cache| &cache.manifest));
+    check_feature_level(next, manifests.map(ClusterManifest::feature_level).max())?;
 
     let fit = Fit {
         data_dir: next.data_dir.as_deref().unwrap_or(Path::new("")),
@@ -290,6 +297,10 @@ async fn check_fit(
     let registration = cache.and_then(|cache| view.registrations.iter().find(|stored| stored.node_id == cache.node_id));
     fit.check(&view, registration).await?;
     registration.map_or(Ok(()), check_not_removed)
+}
+
+fn check_feature_level(next: &NextStart, level: Option<FeatureLevel>) -> Result<(), StartFailure> {
+    check_hold(next.feature_level_max.unwrap_or(FeatureLevel::MAX), level)
 }
 
 /// Fails if another cluster is moving to the bucket (R31).

@@ -7,6 +7,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::host::blocking;
 use netsy_localdb::LocalDb;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
 use std::path::{Path, PathBuf};
 
 /// Why this process could not use a path.
@@ -53,12 +54,7 @@ pub(super) fn check_log_files(next: &NextStart, _: &Predecessor) -> StepResult {
 pub(super) fn check_data_directory(next: &NextStart, predecessor: &Predecessor) -> StepResult {
     let Some(directory) = data_directory(next, predecessor) else { return Ok(()) };
 
-    // Only a start without a database must create its files.
-    if LocalDb::is_in(directory) {
-        check_access(directory, Access::READ_OK, "list")?;
-    } else {
-        check_writable(directory)?;
-    }
+    check_writable(directory)?;
     for file in LocalDb::files_in(directory).iter().filter(|file| file.exists()) {
         check_file(file, Access::READ_OK | Access::WRITE_OK, "read and write")?;
     }
@@ -130,8 +126,12 @@ fn check_file(file: &Path, access: Access, verb: &'static str) -> Result<(), Den
 }
 
 fn check_access(path: &Path, access: Access, verb: &'static str) -> Result<(), Denied> {
-    let denied = |error: rustix::io::Errno| Denied::Access { verb, path: path.to_owned(), error: error.into() };
-    accessat(CWD, path, access, AtFlags::EACCESS).map_err(denied)
+    let denied = |error: Errno| Denied::Access { verb, path: path.to_owned(), error: error.into() };
+    match accessat(CWD, path, access, AtFlags::EACCESS) {
+        // An old seccomp profile denies the system call that takes flags.
+        Err(Errno::PERM) => rustix::fs::access(path, access).map_err(denied),
+        tested => tested.map_err(denied),
+    }
 }
 
 /// Whether the paths are equal, or lead to one directory.

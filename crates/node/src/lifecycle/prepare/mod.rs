@@ -19,6 +19,7 @@ pub use next_start::{EtcdFiles, NextStart, Quotas, Side};
 use crate::handle::Node;
 use crate::host::blocking;
 use crate::telemetry::rehearsals::{Depth, Step};
+use netsy_net::tls::CertificateFiles;
 use netsy_objects::Buckets;
 use netsy_objects::probe::AccessCheck;
 use std::fmt::Display;
@@ -106,6 +107,16 @@ pub struct Prepared {
 impl Prepared {
     pub fn start(&self) -> &NextStart {
         &self.start
+    }
+
+    /// Records the certificates of both sides, once the start has generated those that were missing.
+    pub fn set_certificates(
+        &mut self,
+        clients: Option<Arc<dyn CertificateFiles>>,
+        peers: Option<Arc<dyn CertificateFiles>>,
+    ) {
+        self.start.clients.certificates = clients;
+        self.start.peers.certificates = peers;
     }
 
     pub fn data_dir(&self) -> &Path {

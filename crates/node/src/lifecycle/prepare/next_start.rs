@@ -1,6 +1,7 @@
 //! What a start takes from its settings.
 
 use crate::membership::MemberFlags;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::encryption::KeySettings;
 use netsy_mvcc::PrefixQuota;
 use netsy_net::ListenAddress;
@@ -17,11 +18,13 @@ pub struct NextStart {
     /// `None` if the bucket is not opened from settings.
     pub storage: Option<BucketConfig>,
     pub keys: KeySettings,
+    /// `NETSY_FEATURE_LEVEL_MAX`, if the settings have it.
+    pub feature_level_max: Option<FeatureLevel>,
     pub quotas: Option<Quotas>,
     pub log_files: Vec<PathBuf>,
     /// `None` if a check does not know it.
     pub data_dir: Option<PathBuf>,
-    /// Where the start creates files of its mode, within the data directory.
+    /// Where the start generates certificates, within the data directory.
     pub written_directories: Vec<PathBuf>,
     /// In etcd mode, the flags that say which member this is.
     pub member: Option<MemberFlags>,

@@ -9,6 +9,7 @@ use crate::lifecycle::rules;
 use crate::membership::name_of;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::{ChunkSeq, ClusterIdentity, Incarnation};
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::log::ObjectLog;
 use std::path::Path;
@@ -44,6 +45,12 @@ pub(crate) fn check_name(view: &BucketView, cluster_id: &str) -> Result<(), Star
         }
         _ => Ok(()),
     }
+}
+
+/// Fails if the settings would hold a cluster below the level that this release needs. `level` is `None` for a new cluster.
+pub(crate) fn check_hold(max: FeatureLevel, level: Option<FeatureLevel>) -> Result<(), StartFailure> {
+    let can_run = max >= FeatureLevel::MIN || level >= Some(FeatureLevel::MIN);
+    if can_run { Ok(()) } else { Err(Refusal::LevelTooLow(max).into()) }
 }
 
 pub(crate) fn check_not_removed(registration: &Registration) -> Result<(), StartFailure> {

@@ -3,7 +3,7 @@
 //! A registration is no evidence of life, because a node that is killed never marks its own as stopped.
 
 use super::challenge::Challenge;
-use super::fit::BucketView;
+use super::fit::{BucketView, check_hold};
 use super::owner::POLL_INTERVAL;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::lifecycle::settings::NodeSettings;
@@ -40,24 +40,23 @@ pub(super) async fn check(
     cached: Option<&ClusterManifest>,
 ) -> Result<(), StartFailure> {
     let max = settings.feature_level_max;
-    let stored_level = view.manifest.as_ref().map(ClusterManifest::feature_level);
-
     // The bucket may have lost its manifest.
-    match stored_level.max(cached.map(ClusterManifest::feature_level)) {
-        Some(level) if level >= FeatureLevel::MIN && level > max => tracing::warn!(
+    let level = view.manifest.iter().chain(cached).map(ClusterManifest::feature_level).max();
+    check_hold(max, level)?;
+
+    if let Some(level) = level.filter(|level| *level > max) {
+        tracing::warn!(
             event = "feature_level_not_held",
             current = level.0,
             max = max.0,
             "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
-        ),
-        _ if max < FeatureLevel::MIN => return Err(Refusal::LevelTooLow(max).into()),
-        _ => {}
+        );
     }
-
     refuse_live_older_node(settings, store, view.registrations.clone()).await
 }
 
-/// Probes the nodes that last registered with an older release. If one of them holds the elector lock, waits for it to answer a challenge.
+/// Probes the nodes that last registered with an older release. If one of them holds the elector lock, waits for
+/// it to answer a challenge.
 async fn refuse_live_older_node(
     settings: &NodeSettings,
     store: &ManifestStore,

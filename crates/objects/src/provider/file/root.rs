@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::super::fs_ops::FsOps;
 use super::host;
 use crate::bucket::{BucketError, Result, key_error};
+use crate::config::{LOCKS_DIRECTORY, TEMPORARY_DIRECTORY};
 
 const LOCKS: u64 = 64;
 /// The number of the first lock file. Release 0.5.0 takes the same ones.
@@ -93,9 +94,8 @@ impl Root {
             )));
         }
 
-        let netsy_dir = path.join(".netsy");
-        let locks = netsy_dir.join("locks");
-        let all_temporary = netsy_dir.join("tmp");
+        let locks = path.join(LOCKS_DIRECTORY);
+        let all_temporary = path.join(TEMPORARY_DIRECTORY);
         for dir in [&locks, &all_temporary] {
             std::fs::create_dir_all(dir).map_err(|e| fail("cannot hold files", e))?;
         }
