@@ -14,6 +14,7 @@ pub mod log_wire;
 mod migration;
 pub mod plan;
 pub mod printable;
+pub mod process;
 pub mod revision_bump;
 mod statistics;
 pub mod writer;

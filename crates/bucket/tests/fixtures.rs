@@ -56,8 +56,8 @@ fn part(count: usize) -> netsy_bucket::format::EncodedPart {
     builder.finish().unwrap().encode()
 }
 
-fn primary() -> PrimaryId {
-    PrimaryId { node_id: node(), incarnation: netsy_api::ids::Incarnation(11), session: Session(12) }
+fn primary() -> ProcessId {
+    ProcessId { node_id: node(), incarnation: netsy_api::ids::Incarnation(11), session: Session(12) }
 }
 
 fn cluster() -> ClusterManifest {
@@ -68,7 +68,7 @@ fn cluster() -> ClusterManifest {
         primary: primary(),
         previous: None,
         released: Some(Session(7)),
-        voters: vec![VoterId { node_id: node(), incarnation: netsy_api::ids::Incarnation(11) }],
+        voters: vec![Voter { node_id: node(), incarnation: netsy_api::ids::Incarnation(11) }],
         quorum: -1,
         copies_min: 2,
         read_lease_ms: None,
@@ -87,9 +87,9 @@ fn whole_cluster() -> ClusterManifest {
     let node_id = netsy_api::ids::NodeId::new("n2").unwrap();
     let incarnation = netsy_api::ids::Incarnation(21);
     ClusterManifest {
-        previous: Some(PrimaryId { node_id: node_id.clone(), incarnation, session: Session(22) }),
+        previous: Some(ProcessId { node_id: node_id.clone(), incarnation, session: Session(22) }),
         read_lease_ms: Some(2_000),
-        kept: Some(VoterId { node_id, incarnation }),
+        kept: Some(Voter { node_id, incarnation }),
         ..cluster()
     }
 }

@@ -5,44 +5,10 @@
 
 use crate::config::Millis;
 use crate::quorum::{QuorumRule, Voter};
-use crate::reconcile::Run;
-use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Session, Term};
+use netsy_api::ids::{NodeId, Nonce, Session, Term};
 use std::collections::BTreeMap;
 
-/// Identifies one process, the unit that acts in a term (R1).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ProcessId {
-    /// The node.
-    pub node_id: NodeId,
-    /// Its database.
-    pub incarnation: Incarnation,
-    /// This start of the process.
-    pub session: Session,
-}
-
-impl ProcessId {
-    /// The voter identity of this process.
-    pub fn voter(&self) -> Voter {
-        Voter { node_id: self.node_id.clone(), incarnation: self.incarnation }
-    }
-}
-
-/// The record of a recovery, in which an operator declared voters permanently lost (R12).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Recovered {
-    /// The term that the recovery started.
-    pub term: Term,
-    /// The last index of the log that was kept. Acknowledged entries after it are discarded, as are those of a later
-    /// term than this entry's at any index, unless they are in the object log.
-    pub index: LogIndex,
-}
-
-impl Recovered {
-    /// The end of a log without the discarded entries: those after `index` whose term is before the recovery.
-    pub(crate) fn kept_of(&self, end: Run) -> Run {
-        if end.term < self.term { Run { last_index: end.last_index.min(self.index), ..end } } else { end }
-    }
-}
+pub use netsy_api::process::{ProcessId, Recovered};
 
 /// `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Eq)]

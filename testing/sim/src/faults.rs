@@ -10,7 +10,7 @@ use crate::scenario::{DiskFate, Fault, Weather};
 use crate::world::World;
 use crate::{images, losses, operator};
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, VoterId};
+use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Voter};
 use netsy_bucket::encryption::manage::{self, Others};
 use netsy_node::{ClusterCache, Node};
 use netsy_objects::layout;
@@ -84,7 +84,7 @@ impl World {
     pub(crate) fn recover(self: &Arc<Self>) -> bool {
         let Some(manifest) = self.manifest() else { return false };
         let is_lost =
-            |voter: &&VoterId| !self.has_database(voter) || self.process(self.machine_of(&voter.node_id)).is_none();
+            |voter: &&Voter| !self.has_database(voter) || self.process(self.machine_of(&voter.node_id)).is_none();
         let lost: Vec<_> =
             manifest.voters.iter().chain(&manifest.kept).filter(is_lost).map(|voter| voter.node_id.clone()).collect();
         let awake: Vec<_> = self.started().into_iter().filter(|process| !process.is_paused()).collect();
@@ -430,7 +430,7 @@ impl World {
         self.store.lock().registration(&member).map(|registration| (registration.incarnation, registration.boot))
     }
 
-    fn has_database(&self, voter: &VoterId) -> bool {
+    fn has_database(&self, voter: &Voter) -> bool {
         let node = self.machine_of(&voter.node_id);
         self.registered(node).is_some_and(|(database, _)| database == voter.incarnation)
             && !self.machine(node).lost_databases.contains(&voter.incarnation)

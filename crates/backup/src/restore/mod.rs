@@ -19,7 +19,7 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, S
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::import::ImportRecord;
-use netsy_bucket::control::manifest::{ClusterManifest, PrimaryId, SCHEMA_VERSION, TermRun};
+use netsy_bucket::control::manifest::{ClusterManifest, ProcessId, SCHEMA_VERSION, TermRun};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_bucket::encryption::{KeyObject, KeyedBucket};
 use netsy_bucket::format::{ChunkMeta, LogPoint};
@@ -145,16 +145,16 @@ impl Target {
         Error::unusable(self.bucket.describe(), "a node or another restore has taken it meanwhile")
     }
 
-    fn writer(&self) -> Result<PrimaryId> {
+    fn writer(&self) -> Result<ProcessId> {
         let node_id = NodeId::new(WRITER).map_err(io::Error::other)?;
-        Ok(PrimaryId { node_id, incarnation: Incarnation(random()?), session: Session(random()?) })
+        Ok(ProcessId { node_id, incarnation: Incarnation(random()?), session: Session(random()?) })
     }
 
     async fn write_snapshot(
         &self,
         source: &RestoreSource,
         cluster_id: &str,
-        writer: &PrimaryId,
+        writer: &ProcessId,
         rewriter: &mut Rewriter<'_>,
         progress: &Progress,
     ) -> Result<(LogPoint, u64)> {
@@ -201,7 +201,7 @@ impl Target {
         Ok((covers, snapshot.manifest().rows_bytes()))
     }
 
-    async fn write_seal(&self, cluster_id: &str, writer: &PrimaryId, end: &LogPoint) -> Result<()> {
+    async fn write_seal(&self, cluster_id: &str, writer: &ProcessId, end: &LogPoint) -> Result<()> {
         let meta = ChunkMeta {
             cluster_id: cluster_id.to_owned(),
             node_id: writer.node_id.clone(),
@@ -221,7 +221,7 @@ impl Target {
         }
     }
 
-    fn manifest(&self, plan: &Plan, writer: PrimaryId) -> Result<ClusterManifest> {
+    fn manifest(&self, plan: &Plan, writer: ProcessId) -> Result<ClusterManifest> {
         let mut manifest = ClusterManifest {
             schema_version: SCHEMA_VERSION,
             cluster_id: plan.cluster_id.clone(),

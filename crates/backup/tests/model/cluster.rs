@@ -8,7 +8,7 @@ use netsy_api::log::{Entry, Row};
 use netsy_backup::State;
 use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_bucket::control::manifest::{ClusterManifest, PrimaryId, SCHEMA_VERSION, TermRun, VoterId};
+use netsy_bucket::control::manifest::{ClusterManifest, ProcessId, SCHEMA_VERSION, TermRun, Voter};
 use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::control::provenance::Provenance;
 use netsy_bucket::control::reach::LogReach;
@@ -119,13 +119,13 @@ pub async fn upload_snapshot(bucket: &KeyedBucket, log: &Log, created_at: UnixMi
 
 /// Of three voters that have uploaded `log`.
 pub fn manifest(bucket: &KeyedBucket, replication: Replication, log: &Log) -> ClusterManifest {
-    let voter = |number: u128| VoterId { node_id: node(&format!("n{number}")), incarnation: Incarnation(number) };
+    let voter = |number: u128| Voter { node_id: node(&format!("n{number}")), incarnation: Incarnation(number) };
     let mut manifest = ClusterManifest {
         schema_version: SCHEMA_VERSION,
         cluster_id: CLUSTER.into(),
         term: TERM,
         released: None,
-        primary: PrimaryId { node_id: node("n1"), incarnation: Incarnation(1), session: SESSION },
+        primary: ProcessId { node_id: node("n1"), incarnation: Incarnation(1), session: SESSION },
         previous: None,
         voters: (1..=3).map(voter).collect(),
         quorum: replication.quorum.into(),

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use netsy_api::process::{ProcessId, Recovered, Voter};
+
 /// The version of JSON objects at [feature level](crate::control::feature_level) 1.
 pub const FIRST_SCHEMA_VERSION: u32 = 2;
 /// The version of the JSON objects that are written. It adds the field `checksum`.
@@ -147,38 +149,6 @@ fn checksum_of(content: &serde_json::Value) -> serde_json::Value {
 /// Fields without a struct member, preserved verbatim.
 pub type Extra = serde_json::Map<String, serde_json::Value>;
 
-/// The Primary of a term, identified down to its process (R1).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PrimaryId {
-    /// The node.
-    pub node_id: NodeId,
-    /// Its database.
-    pub incarnation: Incarnation,
-    /// Its process.
-    pub session: Session,
-}
-
-/// A voter: a database whose durable copy counts toward quorum (R5).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct VoterId {
-    /// The node.
-    pub node_id: NodeId,
-    /// Its database. With any other incarnation, the node is not a voter (R11).
-    pub incarnation: Incarnation,
-}
-
-/// Records that an operator declared voters permanently lost (R12).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Recovered {
-    /// The first term after the recovery.
-    pub term: Term,
-    /// The index up to which the recovery kept the log.
-    pub index: LogIndex,
-}
-
 /// `cluster.json`: the manifest (R1). Written by compare-and-swap only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterManifest {
@@ -189,15 +159,15 @@ pub struct ClusterManifest {
     /// The newest term.
     pub term: Term,
     /// The Primary of that term.
-    pub primary: PrimaryId,
+    pub primary: ProcessId,
     /// The previous Primary, from which a new one determines whether it must wait out a read lease (R9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub previous: Option<PrimaryId>,
+    pub previous: Option<ProcessId>,
     /// The session of a Primary that permanently released its read lease (R9).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<Session>,
     /// The nodes that count toward quorum.
-    pub voters: Vec<VoterId>,
+    pub voters: Vec<Voter>,
     /// -1 for a majority, 0 for object storage, or N for N replica receipts.
     pub quorum: i64,
     /// The minimum number of disks that must hold a write for it to commit without the bucket.
@@ -216,7 +186,7 @@ pub struct ClusterManifest {
     pub recovered: Option<Recovered>,
     /// The database whose log the recovery kept. Every election needs it until a Primary has uploaded that log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kept: Option<VoterId>,
+    pub kept: Option<Voter>,
     /// Additional fields, including any from a newer netsy.
     #[serde(flatten)]
     pub extra: Extra,

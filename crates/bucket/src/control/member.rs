@@ -1,7 +1,7 @@
 //! etcd-style membership, kept in the registrations of nodes that run in etcd mode.
 
 use crate::control::extras;
-use crate::control::manifest::{ClusterManifest, Registration, VoterId};
+use crate::control::manifest::{ClusterManifest, Registration, Voter};
 use netsy_api::ids::{Incarnation, UnixMillis};
 use serde::{Deserialize, Serialize};
 
@@ -97,7 +97,7 @@ impl Registration {
 
     /// Records that this registration overwrites `earlier`, and keeps the boot counters of the other databases. No number of
     /// starts pushes out that of one of the `voters`.
-    pub fn set_replaced(&mut self, earlier: &Self, voters: &[VoterId]) {
+    pub fn set_replaced(&mut self, earlier: &Self, voters: &[Voter]) {
         if earlier.incarnation == self.incarnation {
             return;
         }

@@ -53,7 +53,7 @@ mod tests {
         let node = crate::test_nodes::alone(directory.path(), |_| ()).await;
         let mut manifest = node.components.registry.store.newest().expect("a manifest");
         node.finish().await;
-        let voter = netsy_bucket::control::manifest::VoterId {
+        let voter = netsy_bucket::control::manifest::Voter {
             node_id: manifest.primary.node_id.clone(),
             incarnation: manifest.primary.incarnation,
         };

@@ -6,8 +6,7 @@ use netsy_objects::layout::MemberId;
 use netsy_protocol::config::RegisteredNode;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::BucketResult;
-use netsy_protocol::manifest::{Manifest, ProcessId, Recovered};
-use netsy_protocol::quorum::Voter;
+use netsy_protocol::manifest::Manifest;
 
 /// Converts an error to the engine's result type. A storage outage or a failure to draw a random nonce is transient, so it
 /// becomes an unknown outcome, which the engine retries.
@@ -31,22 +30,6 @@ pub(crate) fn registered(registration: &stored::Registration) -> RegisteredNode 
     }
 }
 
-fn process(id: &stored::PrimaryId) -> ProcessId {
-    ProcessId { node_id: id.node_id.clone(), incarnation: id.incarnation, session: id.session }
-}
-
-fn primary(id: &ProcessId) -> stored::PrimaryId {
-    stored::PrimaryId { node_id: id.node_id.clone(), incarnation: id.incarnation, session: id.session }
-}
-
-fn voter(id: &stored::VoterId) -> Voter {
-    Voter { node_id: id.node_id.clone(), incarnation: id.incarnation }
-}
-
-fn stored_voter(voter: &Voter) -> stored::VoterId {
-    stored::VoterId { node_id: voter.node_id.clone(), incarnation: voter.incarnation }
-}
-
 pub(crate) fn elections_of(manifest: &stored::ClusterManifest) -> Elections {
     if manifest.voters_elect() { Elections::Voters } else { Elections::Bucket }
 }
@@ -56,10 +39,10 @@ pub(crate) fn from_stored(manifest: &stored::ClusterManifest) -> Manifest {
     Manifest {
         cluster_id: manifest.cluster_id.clone(),
         term: manifest.term,
-        primary: process(&manifest.primary),
-        previous: manifest.previous.as_ref().map(process),
+        primary: manifest.primary.clone(),
+        previous: manifest.previous.clone(),
         released: manifest.released,
-        voters: manifest.voters.iter().map(voter).collect(),
+        voters: manifest.voters.clone(),
         // The manifest's validation rejects an out-of-range value.
         quorum: i32::try_from(manifest.quorum).unwrap_or(i32::MAX),
         copies_min: manifest.copies_min as usize,
@@ -67,8 +50,8 @@ pub(crate) fn from_stored(manifest: &stored::ClusterManifest) -> Manifest {
         config_version: manifest.config_version,
         nonce: manifest.nonce,
         members: manifest.members.iter().map(|(node, id)| (node.clone(), id.0)).collect(),
-        recovered: manifest.recovered.map(|point| Recovered { term: point.term, index: point.index }),
-        kept: manifest.kept.as_ref().map(voter),
+        recovered: manifest.recovered,
+        kept: manifest.kept.clone(),
     }
 }
 
@@ -78,18 +61,18 @@ pub(crate) fn to_stored(manifest: &Manifest, extra: stored::Extra) -> stored::Cl
         schema_version: stored::SCHEMA_VERSION,
         cluster_id: manifest.cluster_id.clone(),
         term: manifest.term,
-        primary: primary(&manifest.primary),
-        previous: manifest.previous.as_ref().map(primary),
+        primary: manifest.primary.clone(),
+        previous: manifest.previous.clone(),
         released: manifest.released,
-        voters: manifest.voters.iter().map(stored_voter).collect(),
+        voters: manifest.voters.clone(),
         quorum: i64::from(manifest.quorum),
         copies_min: u32::try_from(manifest.copies_min).unwrap_or(u32::MAX),
         read_lease_ms: manifest.read_lease,
         config_version: manifest.config_version,
         nonce: manifest.nonce,
         members: manifest.members.iter().map(|(node, id)| (node.clone(), MemberId(*id))).collect(),
-        recovered: manifest.recovered.map(|point| stored::Recovered { term: point.term, index: point.index }),
-        kept: manifest.kept.as_ref().map(stored_voter),
+        recovered: manifest.recovered,
+        kept: manifest.kept.clone(),
         extra,
     }
 }

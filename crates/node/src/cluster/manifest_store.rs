@@ -12,7 +12,7 @@ use netsy_bucket::control::encryption_state::EncryptionState;
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_bucket::control::identity::IdentityObject;
 use netsy_bucket::control::manifest::{
-    ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, SCHEMA_VERSION, VoterId,
+    ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, SCHEMA_VERSION, Voter,
 };
 use netsy_bucket::control::process::bucket_location;
 use netsy_bucket::control::reach::LogReach;
@@ -336,7 +336,7 @@ impl ManifestStore {
     }
 
     /// The voters of the [newest](Self::newest) manifest.
-    pub(crate) fn voters(&self) -> Vec<VoterId> {
+    pub(crate) fn voters(&self) -> Vec<Voter> {
         self.newest().map(|manifest| manifest.voters).unwrap_or_default()
     }
 

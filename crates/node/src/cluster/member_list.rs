@@ -8,7 +8,7 @@ use super::founding::share_a_url;
 use super::registrations::add_lacking;
 use netsy_api::ids::NodeId;
 use netsy_api::log::{Mutation, Record};
-use netsy_bucket::control::manifest::{Registration, VoterId};
+use netsy_bucket::control::manifest::{Registration, Voter};
 use netsy_bucket::control::member::Membership;
 use netsy_mutants::{Mutant, is_mutant};
 use netsy_mvcc::system_records::MemberRecords;
@@ -26,7 +26,7 @@ pub(crate) struct MemberList {
 
 /// What the Primary knows when it compares the list with the registrations.
 pub(crate) struct SeenByPrimary<'a> {
-    pub(crate) voters: &'a [VoterId],
+    pub(crate) voters: &'a [Voter],
     /// Whether the voters commit and elect without the bucket. Otherwise the bucket is the authority on nodes that join
     /// by themselves, and the list omits them.
     pub(crate) rests_on_disks: bool,
@@ -185,7 +185,7 @@ pub(crate) fn is_same_start(left: &Registration, right: &Registration) -> bool {
 }
 
 /// The new record of the running process that has `announced` itself. `record` is its node's previous record.
-fn started(announced: &Registration, record: Option<&Registration>, voters: &[VoterId]) -> Registration {
+fn started(announced: &Registration, record: Option<&Registration>, voters: &[Voter]) -> Registration {
     let mut started = announced.clone();
     started.set_lost(false);
 
@@ -292,7 +292,7 @@ mod tests {
         let plain = |name, incarnation, boot| member(name, incarnation, boot, Membership::default());
         let removed = |boot| member("removed", 3, boot, Membership { removed: true, ..Membership::default() });
         let known = [plain("a", 1, 2), plain("b", 9, 1), removed(2), plain("stray", 4, 1), plain("voter", 5, 1)];
-        let voters = [VoterId { node_id: known[4].node_id.clone(), incarnation: Incarnation(5) }];
+        let voters = [Voter { node_id: known[4].node_id.clone(), incarnation: Incarnation(5) }];
         let changes = |list: &MemberList, runs: bool| {
             list.changes(&known, &SeenByPrimary { voters: &voters, rests_on_disks: true, is_running: &|_| runs })
         };
@@ -311,7 +311,7 @@ mod tests {
         for (rests_on_disks, stopped, votes) in (0..8).map(|bits| (bits & 1 != 0, bits & 2 != 0, bits & 4 != 0)) {
             let node = Registration { stopped, ..registration(1, 1) };
             let voters =
-                Vec::from_iter(votes.then(|| VoterId { node_id: node.node_id.clone(), incarnation: node.incarnation }));
+                Vec::from_iter(votes.then(|| Voter { node_id: node.node_id.clone(), incarnation: node.incarnation }));
             let seen = SeenByPrimary { voters: &voters, rests_on_disks, is_running: &|_| !stopped };
             let known = [node];
             let is_wanted = rests_on_disks && (votes || !stopped);

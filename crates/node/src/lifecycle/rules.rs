@@ -3,7 +3,7 @@
 use crate::cluster::description::{Description, DiskState};
 use crate::lifecycle::settings::NodeSettings;
 use netsy_api::ids::{Incarnation, Session, Term};
-use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration, VoterId};
+use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration, Voter};
 use netsy_mutants::{Mutant, is_mutant};
 
 /// R11: a `database` whose boot counter is lower than the `registered` one is a restored backup.
@@ -99,7 +99,7 @@ pub(super) fn must_keep(term: Term, recovered: Option<Term>) -> bool {
 }
 
 /// Whether the registrations show that no node runs, so that a starting process need not look for a live owner (R23).
-pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[VoterId]) -> bool {
+pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[Voter]) -> bool {
     let all_have_stopped = !registrations.is_empty() && registrations.iter().all(|registration| registration.stopped);
 
     // The bucket may have lost the running nodes' registrations, and kept only tombstones and reservations.
@@ -107,7 +107,7 @@ pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[Voter
 }
 
 /// Whether the database that holds the vote of `voter` has a registration.
-fn is_listed(voter: &VoterId, registrations: &[Registration]) -> bool {
+fn is_listed(voter: &Voter, registrations: &[Registration]) -> bool {
     registrations.iter().any(|registration| registration.incarnation == voter.incarnation)
         || is_mutant(Mutant::PartialListingLooksStopped)
 }

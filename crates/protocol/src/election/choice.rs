@@ -93,7 +93,11 @@ fn last_recovery(manifest: &Manifest) -> Option<Recovered> {
 
 /// R12: the end of a log without the entries that `recovery` discarded.
 fn valid_end(end: Run, recovery: Option<Recovered>) -> Run {
-    recovery.map_or(end, |recovery| recovery.kept_of(end))
+    match recovery {
+        // A recovery discards the entries after its index that are of an earlier term.
+        Some(recovery) if end.term < recovery.term => Run { last_index: end.last_index.min(recovery.index), ..end },
+        _ => end,
+    }
 }
 
 /// R12: whether the log that ends at `end` contains the log that `recovery` kept, which ends at `keeper_end`.

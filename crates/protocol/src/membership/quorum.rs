@@ -1,15 +1,6 @@
 //! Quorum sizes (section 2 of `docs/internals/protocol.md`).
 
-use netsy_api::ids::{Incarnation, NodeId};
-
-/// The identity of a voter. The same node with another incarnation is a different voter (R11).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Voter {
-    /// The node.
-    pub node_id: NodeId,
-    /// The database that holds the vote.
-    pub incarnation: Incarnation,
-}
+pub use netsy_api::process::Voter;
 
 /// The commit and election quorums that follow from a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

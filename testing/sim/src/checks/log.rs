@@ -3,7 +3,7 @@
 use crate::journal::Journal;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_api::log::Entry;
-use netsy_bucket::control::manifest::{ClusterManifest, Recovered, VoterId};
+use netsy_bucket::control::manifest::{ClusterManifest, Recovered, Voter};
 use netsy_node::Observation;
 use netsy_protocol::quorum::QuorumRule;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub(crate) struct CommittedLog {
     pub(crate) branches: Vec<Branch>,
     pub(crate) recovery_requested: bool,
     /// The voters that had no database when a recovery was requested.
-    pub(crate) without_database: Vec<VoterId>,
+    pub(crate) without_database: Vec<Voter>,
     /// Learners, and removed members whose vote is gone. No manifest may name them.
     pub(crate) without_vote: BTreeSet<NodeId>,
     /// Becomes the next branch's `lost_voters`.
@@ -197,7 +197,7 @@ impl CommittedLog {
             self.journal.violation(format!("voters were given up in term {} without an operator", recovered.term));
         }
         // The other voters have promised the recovery's term, so the removed ones need a quorum among themselves.
-        let may_continue = |voter: &&VoterId| !new.voters.contains(voter) && !self.without_database.contains(voter);
+        let may_continue = |voter: &&Voter| !new.voters.contains(voter) && !self.without_database.contains(voter);
         let removed: Vec<_> = before.voters.iter().filter(may_continue).map(|voter| voter.node_id.clone()).collect();
         if before.voters_elect() && quorum_rule(before).commit.is_some_and(|needed| removed.len() >= needed) {
             self.lost_voters.extend(removed);

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::test_nodes::{alone, buckets};
     use netsy_api::ids::{Incarnation, NodeId, Nonce};
-    use netsy_bucket::control::manifest::{ElectorLock, VoterId};
+    use netsy_bucket::control::manifest::{ElectorLock, Voter};
 
     const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -104,7 +104,7 @@ mod tests {
         let store = ManifestStore::new(buckets.control.clone());
         let (mut manifest, version) = store.read_versioned().await.expect("read").expect("a manifest");
         let voter =
-            |n| VoterId { node_id: NodeId::new(format!("lost{n}")).expect("a name"), incarnation: Incarnation(n) };
+            |n| Voter { node_id: NodeId::new(format!("lost{n}")).expect("a name"), incarnation: Incarnation(n) };
         manifest.voters = vec![voter(1), voter(2)];
         manifest.nonce = Nonce(1);
         store.swap(Some(&version), &manifest).await.expect("swapped");
