@@ -61,8 +61,8 @@ mod upkeep;
 mod write;
 
 pub use apply::usage::UsageError;
-pub use cluster::cache::ClusterCache;
 pub use cluster::identity::Identity;
+pub use cluster::manifest::cache::ClusterCache;
 pub use config::{NodeConfig, REQUEST_TIMEOUT};
 pub use error::{Ended, ManifestStoreError, NodeError, StartError, StopError, Unavailable};
 pub use handle::forward::Forwarded;
@@ -95,8 +95,8 @@ pub use upkeep::check::{BucketStatus, INTERVAL_MAX as BUCKET_CHECK_INTERVAL_MAX}
 pub use write::proposal::Written;
 
 pub use {
-    cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name},
-    cluster::token_keys::{TokenKey, TokenKeys},
+    cluster::manifest::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name},
+    cluster::peers::token_keys::{TokenKey, TokenKeys},
     error::{ChangeError, RequestError},
     host::observation::Observation,
     lifecycle::prepare::{EtcdFiles, NextStart, Prepared, Quotas, Side, StepFailure, check_start, prepare},

@@ -1,4 +1,4 @@
-//! Whether this node cannot apply what its cluster commits, and so sends its clients away. `lifecycle::background::stall` decides.
+//! Whether this node cannot apply what its cluster commits, and so sends its clients away. `status::stall` decides.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,9 +3,9 @@
 //! The nodes pass it on to each other and keep it in memory. An announcement starts no move: it tells operators what is
 //! pending, and makes a stopping voter keep its vote.
 
-use super::Registry;
-use super::peer_call::PeerCall;
-use super::peers::PeerLinks;
+use crate::cluster::Registry;
+use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::call::PeerCall;
 use crate::host::clock::unix_millis;
 use futures::future::join_all;
 use netsy_api::destination::Destination;

@@ -1,6 +1,6 @@
 //! Decides when a cluster that writes plaintext can begin to encrypt: once every member has a wrapping key.
 
-use super::Registry;
+use crate::cluster::Registry;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::member::UNSTARTED;
 use parking_lot::Mutex;

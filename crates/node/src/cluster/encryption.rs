@@ -1,10 +1,10 @@
 //! Keeps a node's keyring and the manifest's `encryption` in step: at startup, in a rotation, and while plaintext expires.
 
-use super::Registry;
-use super::broadcast::call_everywhere;
-use super::manifest_store::ManifestStore;
-use super::peers::PeerLinks;
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::Registry;
+use crate::cluster::manifest::store::ManifestStore;
+use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::broadcast::call_everywhere;
+use crate::cluster::peers::call::PeerCall;
 use crate::error::{ChangeError, ManifestStoreError, StartError};
 use bytes::Bytes;
 use netsy_bucket::control::encryption_state::EncryptionState;

@@ -3,9 +3,9 @@
 //! A peer is connected only if this node's bucket registers its process, so a connection shows that both share one store.
 //! Two stores cannot each have a majority of the listed members connected.
 
-use crate::cluster::authority::Authority;
-use crate::cluster::description::{Description, describe_all, survey};
+use crate::cluster::manifest::authority::Authority;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::description::{Description, describe_all, survey};
 use crate::cluster::{Registry, wait_until};
 use netsy_api::ids::{ClusterIdentity, NodeId, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};

@@ -24,7 +24,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub(super) fn new(config: &NodeConfig) -> Self {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
         Self {
             cluster_name: config.cluster_id.clone(),
             cluster_id: etcd_cluster_id(&config.cluster_id),
@@ -40,7 +40,7 @@ impl Identity {
         self.member_id.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_member_id(&self, id: u64) {
+    pub(crate) fn set_member_id(&self, id: u64) {
         self.member_id.store(id, Ordering::Relaxed);
     }
 }

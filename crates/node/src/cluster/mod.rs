@@ -1,36 +1,21 @@
 //! This node's view of the cluster: the manifest, the members and the peer connections.
 
 pub(crate) mod announced_move;
-pub(crate) mod authority;
-pub(crate) mod broadcast;
-pub(crate) mod cache;
-pub(crate) mod clock_skew;
-pub(crate) mod control;
 pub(crate) mod conversion;
-pub(crate) mod convert;
-pub(crate) mod description;
 pub(crate) mod durability;
 pub(crate) mod encryption;
-pub(crate) mod fetched;
 pub(crate) mod founding;
-pub(crate) mod guard;
 pub(crate) mod identity;
-pub(crate) mod manifest_store;
-pub(crate) mod member_list;
+pub(crate) mod manifest;
 pub(crate) mod members;
-pub(crate) mod merge;
-pub(crate) mod name;
-pub(crate) mod peer_call;
 pub(crate) mod peers;
 pub(crate) mod recovery_token;
-pub(crate) mod registrations;
 pub(crate) mod resumption;
-pub(crate) mod token_keys;
 
 use crate::cluster::identity::Identity;
-use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::member_list::MemberList;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::cluster::members::Members;
+use crate::cluster::members::list::MemberList;
 use crate::config::NodeConfig;
 use netsy_api::ids::{NodeId, Term};
 use netsy_bucket::control::complete_until::CompleteUntil;
@@ -148,7 +133,7 @@ impl Registry {
 
     /// `replication.elections`, as the newest manifest has it. Decisions use [`ManifestStore::authority`].
     pub(crate) fn elections(&self) -> Elections {
-        self.store.newest().as_ref().map_or(Elections::Bucket, convert::elections_of)
+        self.store.newest().as_ref().map_or(Elections::Bucket, manifest::convert::elections_of)
     }
 
     /// Caches `manifest`, unless the cached manifest is at least as new. Responses can arrive out of order.
@@ -308,7 +293,7 @@ impl Registry {
 
         // The committed member list overrides the role that a process claims.
         if let Some(record) = list.get(&started.node_id) {
-            member_list::impose(record, &mut started);
+            members::list::impose(record, &mut started);
         }
         if self.is_own(&started) {
             *own = Some(started.clone());

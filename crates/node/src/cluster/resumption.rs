@@ -3,7 +3,7 @@
 //! The bucket says that the cluster stopped with everything uploaded. But the bucket may be an earlier copy, or the cluster may
 //! have run without it since. Only the disks could show that, so without them no later revision is known to be unused.
 
-use crate::cluster::convert::from_stored;
+use crate::cluster::manifest::convert::from_stored;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_bucket::control::reach::LogReach;
 use netsy_mutants::{Mutant, is_mutant};

@@ -1,6 +1,6 @@
 //! Runs the engine's bucket requests, each in a task of its own.
 
-use crate::cluster::control::Response;
+use crate::driver::control::Response;
 use crate::driver::{Driver, Workers};
 use crate::error::StartError;
 use crate::telemetry::faults::Subject;

@@ -1,7 +1,7 @@
 //! The driver's part in elections by the voters (R15 to R18), and in a move to another bucket (R31).
 
-use crate::cluster::description::DiskState;
-use crate::cluster::guard::Mismatch;
+use crate::cluster::manifest::guard::Mismatch;
+use crate::cluster::peers::description::DiskState;
 use crate::driver::{Context, Driver};
 use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;

@@ -2,8 +2,8 @@
 
 use super::Output;
 use crate::apply::applier::ApplyEvents;
-use crate::cluster::control::ControlEvents;
 use crate::driver::Driver;
+use crate::driver::control::ControlEvents;
 use crate::error::{Ended, Unavailable};
 use crate::host::observation::Observation;
 use crate::log::term_starts::TermStart;

@@ -6,6 +6,7 @@
 
 mod bucket_calls;
 mod commands;
+pub(crate) mod control;
 mod delegation;
 mod events;
 pub(crate) mod lost_commits;
@@ -24,9 +25,9 @@ mod waiting_reads;
 use crate::apply::AppliedState;
 use crate::apply::applier::Applier;
 use crate::cluster::Registry;
-use crate::cluster::control::ControlCalls;
 use crate::cluster::peers::PeerLinks;
 use crate::config::NodeConfig;
+use crate::driver::control::ControlCalls;
 use crate::driver::waiting_reads::WaitingReads;
 use crate::error::{Ended, StopError, Unavailable};
 use crate::host::Host;

@@ -1,9 +1,9 @@
 //! Adopts listings of the registrations and the applied member list, and reports to the engine which members must not get a
 //! vote.
 
-use crate::cluster::member_list::MemberList;
+use crate::cluster::members::list::MemberList;
+use crate::cluster::members::merge::{Merged, Update, check_listing, merge};
 use crate::cluster::members::{Member, Members};
-use crate::cluster::merge::{Merged, Update, check_listing, merge};
 use crate::driver::Driver;
 use crate::object_log::loader::LoadEvents;
 use netsy_api::ids::NodeId;

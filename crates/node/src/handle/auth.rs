@@ -1,7 +1,7 @@
 //! Reading and changing users and roles.
 
 use crate::apply::records::{MARGIN_MS, STALENESS_MS_MAX};
-use crate::cluster::token_keys::TokenKeys;
+use crate::cluster::peers::token_keys::TokenKeys;
 use crate::error::NodeError;
 use crate::handle::Node;
 use crate::host::clock::boot_millis;

@@ -1,6 +1,6 @@
 //! Finding the Primary and forwarding requests to it.
 
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::call::PeerCall;
 use crate::handle::Node;
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -1,7 +1,7 @@
 //! What a migration from a running etcd needs of the node. `netsy-service` runs it.
 
-use crate::cluster::broadcast::call_everywhere;
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::broadcast::call_everywhere;
+use crate::cluster::peers::call::PeerCall;
 use crate::error::{ChangeError, NodeError};
 use crate::handle::Node;
 use crate::read::budget::Reservation;

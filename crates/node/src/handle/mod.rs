@@ -11,10 +11,10 @@ mod migration;
 
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
-use crate::cluster::cache::CacheWriter;
 use crate::cluster::identity::Identity;
+use crate::cluster::manifest::cache::CacheWriter;
 use crate::cluster::peers::PeerLinks;
-use crate::cluster::token_keys::TokenKeys;
+use crate::cluster::peers::token_keys::TokenKeys;
 use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
 use crate::driver::Driver;

@@ -1,6 +1,6 @@
 //! The state digest of this node's database, and the peer request for another node's.
 
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::call::PeerCall;
 use crate::host::blocking;
 use crate::integrity::Integrity;
 use netsy_api::ids::{LogIndex, NodeId, Revision};

@@ -11,8 +11,8 @@ pub(crate) use compare::Slowness;
 
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
-use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::call::PeerCall;
 use crate::driver::Driver;
 use crate::driver::requests::OperatorRequest;
 use crate::error::RequestError;

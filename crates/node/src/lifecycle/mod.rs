@@ -1,6 +1,5 @@
 //! A node's life: its start, the tasks that run beside the driver, its peers' requests, and its stop.
 
-mod background;
 pub(crate) mod peers;
 pub(crate) mod prepare;
 pub(crate) mod rehearsal;
@@ -8,3 +7,4 @@ mod rules;
 pub(crate) mod settings;
 pub(crate) mod start;
 pub(crate) mod stop;
+mod tasks;

@@ -1,6 +1,6 @@
 //! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R20, R21, R23, R28, R30).
 
-use crate::cluster::description::{Description, DiskState};
+use crate::cluster::peers::description::{Description, DiskState};
 use crate::lifecycle::settings::NodeSettings;
 use netsy_api::ids::{Incarnation, Session, Term};
 use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration, Voter};

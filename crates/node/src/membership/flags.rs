@@ -2,8 +2,8 @@
 
 use super::join::stored_cluster_id;
 use super::{Join, Joined};
-use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
+use crate::cluster::manifest::cache::ClusterCache;
 use crate::config::NodeConfig;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};

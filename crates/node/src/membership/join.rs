@@ -1,10 +1,10 @@
 //! Finds the node id of a process that starts with etcd's flags.
 
 use super::{name_of, node_id_like, share_a_url, unstarted};
-use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
-use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::registrations::{Claim, add_lacking, publish};
+use crate::cluster::manifest::cache::ClusterCache;
+use crate::cluster::manifest::store::ManifestStore;
+use crate::cluster::members::registrations::{Claim, add_lacking, publish};
 use crate::error::StartError;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::hash::fnv1a;

@@ -1,6 +1,6 @@
 //! The list of members.
 
-use crate::cluster::authority::Authority;
+use crate::cluster::manifest::authority::Authority;
 use crate::cluster::members::{Member, MemberRole, Members};
 use crate::error::ManifestStoreError;
 use crate::handle::Node;

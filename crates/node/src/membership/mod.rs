@@ -7,6 +7,9 @@
 mod change;
 mod copies;
 mod departed;
+pub(crate) mod discovery;
+pub(crate) mod durability;
+pub(crate) mod feature_level;
 mod flags;
 mod join;
 pub(crate) mod members;
@@ -15,6 +18,7 @@ mod operator_error;
 mod record;
 pub(crate) mod recover;
 mod remove;
+pub(crate) mod undialable;
 
 use crate::cluster::members::MemberRole;
 use crate::error::StartError;

@@ -1,10 +1,10 @@
 //! Commits changes to the member list, on the Primary (R26).
 
-use crate::cluster::authority::Authority;
-use crate::cluster::member_list::{Changes, MemberList, SeenByPrimary};
+use crate::cluster::manifest::authority::Authority;
 use crate::cluster::members::Members;
-use crate::cluster::peer_call::PeerCall;
-use crate::cluster::registrations::{Claim, publish};
+use crate::cluster::members::list::{Changes, MemberList, SeenByPrimary};
+use crate::cluster::members::registrations::{Claim, publish};
+use crate::cluster::peers::call::PeerCall;
 use crate::error::StartError;
 use crate::handle::Node;
 use crate::read::budget::Reservation;

@@ -1,10 +1,10 @@
 //! Recovery from quorum loss, at an operator's request (R12).
 
 use super::OperatorError;
-use crate::cluster::convert::from_stored;
-use crate::cluster::description::responding_voters;
+use crate::cluster::manifest::convert::from_stored;
+use crate::cluster::members::registrations::mark_lost;
+use crate::cluster::peers::description::responding_voters;
 use crate::cluster::recovery_token::confirmation_token;
-use crate::cluster::registrations::mark_lost;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
 use crate::handle::{Components, Node};

@@ -2,8 +2,8 @@
 //!
 //! That Primary uploads its last chunk during the election. The response saves the successor a LIST and a GET after it.
 
-use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::call::PeerCall;
 use crate::object_log::uploader::{UploadEvents, Uploader};
 use crate::replication::wire;
 use bytes::Bytes;

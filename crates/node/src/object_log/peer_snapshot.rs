@@ -5,7 +5,7 @@
 
 use super::loader::{LoadEvents, Loader};
 use super::restore_sink::{EngineSink, check_free_space};
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::call::PeerCall;
 use crate::error::{StartError, TaskError};
 use crate::host::blocking;
 use crate::host::random::random_128;

@@ -3,7 +3,7 @@
 use super::loader::fact;
 use super::restore_sink::EngineSink;
 use super::rules;
-use crate::cluster::convert::failed_call;
+use crate::cluster::manifest::convert::failed_call;
 use crate::error::StartError;
 use crate::host::failpoint;
 use crate::object_log::chunk::ChunkWriter;

@@ -1,7 +1,7 @@
 //! How a move to another bucket is announced, and how the Primary makes it once a voter has reached the claim (R31).
 
-use crate::cluster::authority::Authority;
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::peers::call::PeerCall;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
 use crate::handle::Node;

@@ -7,12 +7,12 @@ pub(crate) mod bucket_move;
 pub(crate) mod moves;
 mod rules;
 
-use crate::cluster::convert::{from_stored, to_stored};
-use crate::cluster::fetched::Fetched;
-use crate::cluster::guard::{ClaimState, KnownBucket, Mismatch, position};
-use crate::cluster::manifest_store::{ManifestStore, Swapped};
-use crate::cluster::member_list::MemberList;
-use crate::cluster::registrations::{self, Claim};
+use crate::cluster::manifest::convert::{from_stored, to_stored};
+use crate::cluster::manifest::fetched::Fetched;
+use crate::cluster::manifest::guard::{ClaimState, KnownBucket, Mismatch, position};
+use crate::cluster::manifest::store::{ManifestStore, Swapped};
+use crate::cluster::members::list::MemberList;
+use crate::cluster::members::registrations::{self, Claim};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::handle::Node;

@@ -1,8 +1,8 @@
 //! What a node does with the two buckets of a move (R31), apart from filling the new one, which is a refill.
 
-use crate::cluster::fetched::Fetched;
-use crate::cluster::guard::Mismatch;
-use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::cluster::manifest::fetched::Fetched;
+use crate::cluster::manifest::guard::Mismatch;
+use crate::cluster::manifest::store::{ManifestStore, Swapped};
 use crate::error::StartError;
 use crate::handle::Components;
 use crate::host::random::nonce;

@@ -3,7 +3,7 @@
 use super::STOPPING;
 use super::derived_conditions::{damage, disconnected_voters, full_disk, voters};
 use super::tolerance::Voters;
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::call::PeerCall;
 use crate::handle::Node;
 use crate::latency::Slowness;
 use crate::telemetry::conditions::{Condition, Findings, Kind};

@@ -7,6 +7,7 @@ pub(crate) mod primary_view;
 mod problems;
 pub mod report;
 pub(crate) mod snapshots;
+pub(crate) mod stall;
 pub mod stats;
 pub(crate) mod tolerance;
 pub(crate) mod view;

@@ -1,7 +1,7 @@
 //! What only the Primary knows about the cluster, and the peer request by which a replica gets it.
 
 use super::view::progress_of;
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::call::PeerCall;
 use crate::handle::Components;
 use crate::status::view::{KnownBy, Progress, Restorable};
 use crate::upkeep::verdict::{Evidence, Restorability, RestoreState};

@@ -281,7 +281,7 @@ impl Drop for Call<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::guard::{BucketGuard, Mismatch};
+    use crate::cluster::manifest::guard::{BucketGuard, Mismatch};
 
     fn at(begun: Instant, seconds: u64) -> Instant {
         begun + Duration::from_secs(seconds)

@@ -4,6 +4,7 @@
 
 mod ages_file;
 pub(crate) mod check;
+pub(crate) mod complete_until;
 mod history_limit;
 mod last_stop;
 mod repair;

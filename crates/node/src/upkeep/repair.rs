@@ -1,6 +1,6 @@
 //! Repairs the bucket with a new chunk and a snapshot that covers it. No object is overwritten or deleted.
 
-use crate::cluster::control::ControlEvents;
+use crate::driver::control::ControlEvents;
 use crate::error::TaskError;
 use crate::upkeep::check::BucketChecker;
 use netsy_runtime::simulation::{self, Point};

@@ -3,9 +3,9 @@
 //! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
 //! registers before it connects, and the copy's processes register in the copy.
 
-use crate::cluster::authority::Authority;
-use crate::cluster::description::{Description, describe_nodes};
-use crate::cluster::registrations::keeps_name;
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::members::registrations::keeps_name;
+use crate::cluster::peers::description::{Description, describe_nodes};
 use crate::handle::Components;
 use crate::lifecycle::rules;
 use netsy_api::ids::{NodeId, Session};

@@ -1,10 +1,11 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::cluster::authority::Authority;
-use crate::cluster::description::Description;
-use crate::cluster::peer_call::PeerCall;
-use crate::cluster::{clock_skew, encryption, founding};
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::peers::call::PeerCall;
+use crate::cluster::peers::clock_skew;
+use crate::cluster::peers::description::Description;
+use crate::cluster::{encryption, founding};
 use crate::error::StartError;
 use crate::handle::{Components, Node};
 use crate::host::open_files::ConnectionCaps;

@@ -2,11 +2,11 @@
 
 use super::files::{check_writable, is_same_directory};
 use super::{NextStart, Running, StepFailure};
-use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
-use crate::cluster::guard::{ClaimState, position};
-use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name};
+use crate::cluster::manifest::cache::ClusterCache;
+use crate::cluster::manifest::guard::{ClaimState, position};
+use crate::cluster::manifest::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name};
+use crate::cluster::manifest::store::ManifestStore;
 use crate::host::blocking;
 use crate::lifecycle::start::database::ClusterBinding;
 use crate::lifecycle::start::fit::{BucketView, Fit, check_hold, check_name, check_not_removed};

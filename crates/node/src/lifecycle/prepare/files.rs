@@ -3,7 +3,7 @@
 //! Permissions are tested without opening a file. Closing any descriptor of a database would release SQLite's locks on it.
 
 use super::{NextStart, Predecessor, StepResult};
-use crate::cluster::cache::ClusterCache;
+use crate::cluster::manifest::cache::ClusterCache;
 use crate::host::blocking;
 use netsy_localdb::LocalDb;
 use rustix::fs::{Access, AtFlags, CWD, accessat};

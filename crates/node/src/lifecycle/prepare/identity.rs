@@ -2,8 +2,8 @@
 
 use super::files::is_same_directory;
 use super::{NextStart, Running, StepFailure};
-use crate::cluster::cache::ClusterCache;
-use crate::cluster::name::accepts_name;
+use crate::cluster::manifest::cache::ClusterCache;
+use crate::cluster::manifest::name::accepts_name;
 use crate::config::NodeConfig;
 use crate::membership::MemberFlags;
 use crate::telemetry::rehearsals::Step;

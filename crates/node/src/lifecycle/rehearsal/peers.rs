@@ -1,7 +1,7 @@
 //! Opens a new connection to each peer, as the next process would have to.
 
-use crate::cluster::description::{DescribeError, Description, probe};
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::call::PeerCall;
+use crate::cluster::peers::description::{DescribeError, Description, probe};
 use crate::handle::{Components, Node};
 use crate::telemetry::conditions::{Kind, Occurrence};
 use bytes::Bytes;

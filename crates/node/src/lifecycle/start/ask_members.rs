@@ -3,11 +3,11 @@
 //! The bucket alone cannot show that it is the wrong one: an old prefix, a copy and an emptied one all look usable.
 
 use super::owner;
-use crate::cluster::cache::{CacheFile, ClusterCache};
-use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
-use crate::cluster::guard::{Mismatch, position};
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::cache::{CacheFile, ClusterCache};
+use crate::cluster::manifest::guard::{Mismatch, position};
+use crate::cluster::manifest::store::ManifestStore;
+use crate::cluster::peers::description::{Description, describe_all};
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::membership::{name_of, share_a_url};

@@ -1,6 +1,6 @@
 //! Finds out through the bucket whether an Elector is alive: a process rewrites its lock, and a live Elector renews that.
 
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_bucket::control::manifest::{ElectorLock, Registration};

@@ -5,8 +5,8 @@
 
 use super::database::quarantine_database;
 use super::former_vote::{Removal, bucket_has_all};
-use crate::cluster::convert::from_stored;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::convert::from_stored;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::handle::Node;

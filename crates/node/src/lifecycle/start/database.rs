@@ -1,7 +1,7 @@
 //! Opens, loads and quarantines the local database, and reads what it records about its cluster (R13).
 
 use crate::apply::load;
-use crate::cluster::cache::ClusterCache;
+use crate::cluster::manifest::cache::ClusterCache;
 use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::blocking;

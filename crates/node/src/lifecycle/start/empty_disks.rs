@@ -2,7 +2,7 @@
 
 use super::fit::BucketView;
 use super::owner::survey_cluster;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::handle::Node;
 use crate::host::clock::unix_millis;
 use crate::lifecycle::settings::NodeSettings;

@@ -1,8 +1,8 @@
 //! Decides whether a restored etcd data directory may replace the cluster in a bucket.
 
 use super::challenge::Challenge;
-use crate::cluster::description::survey;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::store::ManifestStore;
+use crate::cluster::peers::description::survey;
 use crate::error::StartError;
 use crate::lifecycle::rules;
 use crate::membership::{name_of, share_a_url};

@@ -1,8 +1,8 @@
 //! Applies `replication.elections` to a new cluster whose first manifest a restore or an import wrote.
 
 use super::Opened;
-use crate::cluster::convert::elections_of;
 use crate::cluster::founding::has_formed;
+use crate::cluster::manifest::convert::elections_of;
 use crate::handle::Node;
 use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_protocol::delegation::Elections;

@@ -1,9 +1,9 @@
 //! Whether a bucket fits a node's settings and its database (R13, R28). A start and its check both decide that here.
 
 use super::database::ClusterBinding;
-use crate::cluster::cache::ClusterCache;
-use crate::cluster::guard::position;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::cache::ClusterCache;
+use crate::cluster::manifest::guard::position;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::error::StartError;
 use crate::lifecycle::rules;
 use crate::membership::name_of;

@@ -5,12 +5,12 @@
 
 use super::owner::OwnerCheck;
 use crate::cluster::Registry;
-use crate::cluster::control::mark_stopped;
-use crate::cluster::convert::from_stored;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::convert::from_stored;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::cluster::peers::PeerLinks;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
+use crate::driver::control::mark_stopped;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
 use crate::lifecycle::settings::NodeSettings;

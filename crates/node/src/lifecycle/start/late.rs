@@ -8,7 +8,7 @@ use super::plan::{Disk, Owner, StartPlan};
 use super::register::LocalWrites;
 use super::{RETRY_PAUSE_MAX, wait_for_bucket};
 use crate::cluster::encryption;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::error::{Ended, StartError, Unavailable};
 use crate::handle::{Components, Node};
 use crate::lifecycle::settings::NodeSettings;

@@ -29,7 +29,7 @@ mod tests;
 mod wiring;
 
 use super::settings::NodeSettings;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::error::StartError;
 use crate::refusal::StartFailure;
 use attempt::Attempt;

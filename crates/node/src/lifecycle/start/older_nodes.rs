@@ -5,7 +5,7 @@
 use super::challenge::Challenge;
 use super::fit::{BucketView, check_hold};
 use super::owner::POLL_INTERVAL;
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::manifest::store::ManifestStore;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::join_all;

@@ -1,6 +1,6 @@
 //! Tells a node whose cluster a restored etcd snapshot has replaced where that cluster is now.
 
-use crate::cluster::cache::CacheFile;
+use crate::cluster::manifest::cache::CacheFile;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::ClusterIdentity;
 use netsy_bucket::control::replaced;

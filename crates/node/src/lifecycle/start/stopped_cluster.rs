@@ -3,8 +3,8 @@
 //! A cluster whose members all kept their votes needs none of this. But its last Primary empties the voters if it stops while
 //! it commits through the bucket, as the second of two members does, or if it does not keep its vote.
 
-use crate::cluster::authority::Authority;
-use crate::cluster::description::{Description, DiskState, describe_nodes};
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::peers::description::{Description, DiskState, describe_nodes};
 use crate::handle::{Components, Node};
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;

@@ -2,8 +2,8 @@
 
 use super::database::Database;
 use super::*;
-use crate::cluster::cache::ClusterCache;
-use crate::cluster::control::mark_stopped;
+use crate::cluster::manifest::cache::ClusterCache;
+use crate::driver::control::mark_stopped;
 use crate::handle::Node;
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::refusal::Refusal;

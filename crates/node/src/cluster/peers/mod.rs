@@ -1,8 +1,14 @@
 //! The connections to other nodes.
 
-use super::Registry;
-use super::members::Members;
-use super::peer_call::PeerCall;
+pub(crate) mod broadcast;
+pub(crate) mod call;
+pub(crate) mod clock_skew;
+pub(crate) mod description;
+pub(crate) mod token_keys;
+
+use crate::cluster::Registry;
+use crate::cluster::members::Members;
+use crate::cluster::peers::call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_net::tls::PeerTls;

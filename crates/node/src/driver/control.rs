@@ -1,13 +1,13 @@
 //! Executes the engine's requests for the manifest, the elector lock and registrations (R1, R10, R11).
 
-use crate::cluster::authority::Authority;
-use crate::cluster::convert::{elections_of, from_stored, registered, to_stored};
 use crate::cluster::founding::{self, Founders};
-use crate::cluster::guard::position;
-use crate::cluster::manifest_store::{ManifestStore, Swapped};
-use crate::cluster::member_list::is_same_start;
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::manifest::convert::{elections_of, from_stored, registered, to_stored};
+use crate::cluster::manifest::guard::position;
+use crate::cluster::manifest::store::{ManifestStore, Swapped};
+use crate::cluster::members::list::is_same_start;
+use crate::cluster::members::registrations::{Claim, restore};
 use crate::cluster::peers::PeerLinks;
-use crate::cluster::registrations::{Claim, restore};
 use crate::cluster::{Registry, encryption, resumption};
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
@@ -137,7 +137,7 @@ impl ControlCalls {
         };
 
         record_outcome(&mut waiting, result.as_ref().err());
-        Response::Other(result.unwrap_or_else(crate::cluster::convert::failed_call))
+        Response::Other(result.unwrap_or_else(crate::cluster::manifest::convert::failed_call))
     }
 
     /// Whether the bucket takes writes, and has the manifest and the newest chunk. A Primary tests this before it revokes

@@ -2,9 +2,9 @@
 
 use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
-use crate::cluster::guard::position;
+use crate::cluster::manifest::guard::position;
+use crate::cluster::members::registrations::keeps_name;
 use crate::cluster::peers::PeerLinks;
-use crate::cluster::registrations::keeps_name;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

@@ -71,7 +71,7 @@ impl<T: JsonObject> Fetched<T> {
 }
 
 /// Adds the object's key to an error.
-pub(super) fn with_key(key: &str, error: ManifestError) -> ManifestError {
+pub(crate) fn with_key(key: &str, error: ManifestError) -> ManifestError {
     match error {
         ManifestError::Invalid(why) => ManifestError::Invalid(format!("object {key}: {why}")),
         ManifestError::Unsupported(why) => ManifestError::Unsupported(format!("object {key}: {why}")),

@@ -1,7 +1,7 @@
 //! Warns of peers whose wall clocks differ from this node's. Entries carry the Primary's time, and restores by time rely on it.
 
-use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::call::PeerCall;
 use crate::host::clock::unix_millis;
 use crate::telemetry::conditions::Occurrence;
 use bytes::Bytes;

@@ -1,10 +1,10 @@
 //! Merges a listing of the bucket, or a new member list, into the registry (R26, R27).
 
-use super::Registry;
-use super::member_list::MemberList;
-use super::members::Members;
-use super::peers::PeerLinks;
-use super::registrations::{add_lost, keeps_name};
+use crate::cluster::Registry;
+use crate::cluster::members::Members;
+use crate::cluster::members::list::MemberList;
+use crate::cluster::members::registrations::{add_lost, keeps_name};
+use crate::cluster::peers::PeerLinks;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::Registration;
 use netsy_mutants::{Mutant, is_mutant};

@@ -1,11 +1,11 @@
 //! Orders the registrations of a node, and writes again those that the bucket has lost (R27).
 
-use super::Registry;
-use super::authority::Authority;
-use super::manifest_store::{ManifestStore, Swapped};
-use super::member_list::impose;
-use super::members::Member;
-use super::peers::PeerLinks;
+use crate::cluster::Registry;
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::manifest::store::{ManifestStore, Swapped};
+use crate::cluster::members::Member;
+use crate::cluster::members::list::impose;
+use crate::cluster::peers::PeerLinks;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_api::ids::{Incarnation, NodeId};
@@ -65,7 +65,7 @@ pub(crate) fn add_lacking(listing: &mut Vec<Registration>, known: impl IntoItera
 
 /// Adds to `listing` the cached registrations that the bucket has lost, and that the member list may not have yet. This
 /// applies only where the voters' disks are the authority. Otherwise the bucket's listing is final.
-pub(super) fn add_lost(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
+pub(crate) fn add_lost(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
     let authority = registry.store.authority();
     let Some(manifest) = registry.store.newest() else { return };
     if authority != Authority::Disks {

@@ -1,8 +1,8 @@
 //! A request that every node must accept before the Primary makes a change.
 
-use super::Registry;
-use super::peer_call::PeerCall;
-use super::peers::PeerLinks;
+use crate::cluster::Registry;
+use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::call::PeerCall;
 use crate::error::ChangeError;
 use bytes::Bytes;
 use futures::future::{join, join_all};

@@ -3,7 +3,11 @@
 //! A [`Registration`] is the stored format of an announcement, a committed record, a reservation and a tombstone alike.
 //! A [`Member`] separates what the cluster has decided about a node from what the node's process has announced.
 
-use super::member_list::MemberList;
+pub(crate) mod list;
+pub(crate) mod merge;
+pub(crate) mod registrations;
+
+use crate::cluster::members::list::MemberList;
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::member::UNSTARTED;

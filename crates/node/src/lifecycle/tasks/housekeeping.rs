@@ -1,9 +1,10 @@
 //! Small periodic tasks.
 
 use crate::apply::AppliedState;
-use crate::cluster::description::responding_voters;
+use crate::cluster::Registry;
 use crate::cluster::peers::PeerLinks;
-use crate::cluster::{Registry, clock_skew};
+use crate::cluster::peers::clock_skew;
+use crate::cluster::peers::description::responding_voters;
 use crate::driver::Driver;
 use crate::error::LogStopped;
 use crate::handle::{Components, Node};

@@ -1,8 +1,8 @@
 //! Reads and compare-and-swaps of `cluster.json` and the registrations (R1, R11).
 
-use super::authority::Authority;
-use super::fetched::{Fetched, with_key};
-use super::guard::{BucketGuard, KnownBucket, position};
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::manifest::fetched::{Fetched, with_key};
+use crate::cluster::manifest::guard::{BucketGuard, KnownBucket, position};
 use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
 use bytes::Bytes;

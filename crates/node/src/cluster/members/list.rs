@@ -4,8 +4,8 @@
 //! after MemberUpdate, at which URLs. A registration in the bucket only announces a start that the list may not have yet, and
 //! carries a copy of the record for a process with an empty disk.
 
-use super::founding::share_a_url;
-use super::registrations::add_lacking;
+use crate::cluster::founding::share_a_url;
+use crate::cluster::members::registrations::add_lacking;
 use netsy_api::ids::NodeId;
 use netsy_api::log::{Mutation, Record};
 use netsy_bucket::control::manifest::{Registration, Voter};
@@ -48,7 +48,7 @@ impl MemberList {
 
     /// A list with these members, which no log has stored.
     #[cfg(test)]
-    pub(super) fn of(members: Vec<Registration>) -> Self {
+    pub(crate) fn of(members: Vec<Registration>) -> Self {
         Self { records: Arc::default(), members }
     }
 
@@ -201,7 +201,7 @@ fn started(announced: &Registration, record: Option<&Registration>, voters: &[Vo
 
 /// Copies what only the cluster decides about a member from its committed `record` to the registration that its process
 /// has `announced`. The process keeps its name, and the addresses that no MemberUpdate has set.
-pub(super) fn impose(record: &Registration, announced: &mut Registration) {
+pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
     announced.raise_boots(record);
 
     // A recovery declares one start lost. Another start shows that the node has returned.

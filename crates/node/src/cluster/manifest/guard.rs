@@ -3,9 +3,9 @@
 //! Every read of the manifest is compared with what the node knows. After a mismatch, all requests fail as in an outage, so
 //! nothing acts on what the bucket says or writes to it. Only `refill` bypasses the gate, and opens it again.
 
-use super::authority::Authority;
-use super::fetched::Fetched;
-use super::founding::has_formed;
+use crate::cluster::founding::has_formed;
+use crate::cluster::manifest::authority::Authority;
+use crate::cluster::manifest::fetched::Fetched;
 use crate::telemetry::outage::Restriction;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterIdentity, Nonce, Term};

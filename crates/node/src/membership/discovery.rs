@@ -1,8 +1,8 @@
 //! Finds nodes at the stable peer URLs in the settings. Only the bucket could otherwise tell where a node has moved.
 
 use crate::cluster::Registry;
-use crate::cluster::description::describe_at;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::description::describe_at;
 use crate::driver::Driver;
 use futures::future::join_all;
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 //! Each key has its own clock, on which the key and its tokens expire. That clock travels with the key, and each node
 //! advances it by its monotonic clock. So no wall clock affects a token's lifetime.
 
-use super::peers::PeerLinks;
-use crate::cluster::peer_call::PeerCall;
+use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::call::PeerCall;
 use crate::host::clock::boot_millis;
 use bytes::Bytes;
 use futures::StreamExt;
