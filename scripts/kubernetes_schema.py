@@ -33,7 +33,7 @@ def tested_versions() -> list[str]:
     """The module versions of the API server that the tests run, of the chart's check and of the storage tests."""
     pins = {
         "conformance/kubelet/images.sh": r"^kubernetes=1(\.\S+)",
-        "deploy/check/go.mod": r"k8s\.io/api v0(\.\S+)",
+        "testing/deploy/check/go.mod": r"k8s\.io/api v0(\.\S+)",
         "conformance/kubernetes/run.sh": r"^version=v0(\.\S+)",
     }
     return sorted("v0" + re.findall(pin, (ROOT / path).read_text(), re.MULTILINE)[0] for path, pin in pins.items())

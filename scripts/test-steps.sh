@@ -40,7 +40,7 @@ run() {
   local status=${PIPESTATUS[0]} lines
   timings+=("$(duration $((SECONDS - start)))  $1")
   echo "== ${timings[-1]}"
-  # The last form is that of deploy/check/run; cargo's ignored tests are run elsewhere.
+  # The last form is that of testing/deploy/check/run; cargo's ignored tests are run elsewhere.
   mapfile -t lines < <(sed -nE 's/^not tested: //p; s/^    skipped: /scenarios: /p
     s/^test ((container|systemd|pods)::.*) \.\.\. ignored, /\1: /p' "$log" | sort -u)
   untested+=("${lines[@]}")

@@ -16,10 +16,10 @@ use_current() { if [[ -e "$work/home/next" ]]; then use_service next/netsy-certs
 
 service() { on cp1 etcdctl --endpoints https://netsy.default.svc:2379 "${tls[@]}" "$@"; }
 
-# The server validates more than the types that deploy/check decodes into. It lacks the type ServiceMonitor.
+# The server validates more than the types that testing/deploy/check decodes into. It lacks the type ServiceMonitor.
 dry_runs() {
   local values
-  for values in "$root"/deploy/check/values/*.yaml; do
+  for values in "$root"/testing/deploy/check/values/*.yaml; do
     on lan helm template netsy deploy/helm/netsy --values "$values" --set serviceMonitor.enabled=false |
       kube apply --dry-run=server -f - || return
   done

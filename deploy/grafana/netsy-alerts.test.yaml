@@ -1,4 +1,4 @@
-# Tests of netsy-alerts.yaml: `promtool test rules netsy-alerts.test.yaml`, or deploy/grafana/check, which also sees that they
+# Tests of netsy-alerts.yaml: `promtool test rules netsy-alerts.test.yaml`, or testing/deploy/grafana/check, which also sees that they
 # fail when an alert never fires, always fires, or does not wait as long as it should.
 #
 # Each test says which alerts fire at a time, by alert and job: all of them, so that nothing else fires either. `1x9` is ten

@@ -2,7 +2,7 @@
 #
 # Everything that other programs serve, too (`up`, `etcd_…`, `grpc_…`, `process_…`), is asked for with job=~".*netsy.*":
 # replace that where the job is called otherwise (README.md). `critical` is worth waking somebody; `warning` can wait for
-# the morning. `runbook` is a page of this repository. `deploy/grafana/check` tests each alert.
+# the morning. `runbook` is a page of this repository. `testing/deploy/grafana/check` tests each alert.
 groups:
   - name: netsy-cluster
     rules:

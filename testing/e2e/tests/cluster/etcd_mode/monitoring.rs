@@ -1,4 +1,4 @@
-//! What etcd's alerts and dashboards read. `deploy/grafana/check --etcd` compares the values with real etcd's.
+//! What etcd's alerts and dashboards read. `testing/deploy/grafana/check --etcd` compares the values with real etcd's.
 
 use super::members::{Members, member};
 use super::outages::Cluster;

@@ -1,4 +1,4 @@
-module netsy/deploy/check
+module netsy/testing/deploy/check
 
 go 1.27.0
 

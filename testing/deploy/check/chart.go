@@ -58,7 +58,7 @@ var refused = []struct{ set, why string }{
 func (at places) chart() string { return filepath.Join(at.deploy, "helm/netsy") }
 
 func (at places) set(name string) string {
-	return filepath.Join(at.deploy, "check/values", name+".yaml")
+	return filepath.Join(at.deploy, "../testing/deploy/check/values", name+".yaml")
 }
 
 func chartChecks(at places) ([]check, error) {

@@ -1,4 +1,4 @@
-module netsy/conformance/bench
+module netsy/bench
 
 go 1.27.0
 

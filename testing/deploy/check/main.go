@@ -33,7 +33,7 @@ func main() {
 		return
 	}
 	if len(os.Args) < 3 {
-		must(errors.New("usage: deploy/check/run [PART]"))
+		must(errors.New("usage: testing/deploy/check/run [PART]"))
 	}
 	at := places{deploy: os.Args[1], netsy: os.Args[2], etcd: os.Getenv("ETCD37"), weed: os.Getenv("WEED")}
 	part := strings.Join(os.Args[3:], " ")
