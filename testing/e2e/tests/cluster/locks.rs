@@ -1,6 +1,6 @@
 //! Locks while the cluster is unavailable.
 
-use crate::e2e::locks::await_queue;
+use crate::api::locks::await_queue;
 use netsy_api::v3lockpb::LockRequest;
 use netsy_clients::lock_client::LockClient;
 use netsy_e2e::nodes::Nodes;

@@ -1,6 +1,6 @@
 //! Lease semantics beyond those in the `mismatch_*` modules.
 
-use crate::e2e::check::{fails, revision};
+use crate::api::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{op, put, txn, watch_all};
 use netsy_e2e::watch::all_short;

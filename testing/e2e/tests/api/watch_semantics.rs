@@ -1,6 +1,6 @@
 //! Details of etcd's watch semantics that a reimplementation easily gets wrong.
 
-use crate::e2e::check::revision;
+use crate::api::check::revision;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_e2e::Server;

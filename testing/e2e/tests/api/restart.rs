@@ -1,6 +1,6 @@
 //! What survives a restart, and what survives the loss of the disk.
 
-use crate::e2e::check::{fails, revision};
+use crate::api::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::ops::{self, get, op, prefix, put, txn, watch_all};

@@ -1,6 +1,6 @@
 //! Size and count limits.
 
-use crate::e2e::check::{fails, keys, revision};
+use crate::api::check::{fails, keys, revision};
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::{self, delete_range, get, op, prefix, put, txn};

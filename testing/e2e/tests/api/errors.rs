@@ -1,6 +1,6 @@
 //! Every etcd error that a single server can produce. Clients match the messages by string, so they must be exact.
 
-use crate::e2e::check::fails;
+use crate::api::check::fails;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{delete, get, mod_is, op, put, txn};
 use netsy_e2e::{Client, Server};

@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 
 /// Clusters of real processes under faults.
 #[derive(Parser)]
-#[command(name = "netsy-cluster-tests", version)]
+#[command(name = "netsy-scenarios", version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -149,7 +149,7 @@ fn main() -> ExitCode {
         Ok(RunOutcome::Skipped) => ExitCode::from(SKIPPED),
         Ok(RunOutcome::Failed) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("netsy-cluster-tests: {error:#}");
+            eprintln!("netsy-scenarios: {error:#}");
             ExitCode::FAILURE
         }
     }
@@ -315,7 +315,7 @@ fn run_one(name: &str, args: &RunArgs, isolation: net::Isolation) -> Result<RunO
     let server = if args.server == ServerKind::Etcd { " --server etcd" } else { "" };
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     let store = args.store.map(|store| format!(" --store {}", store_name(store))).unwrap_or_default();
-    let replay = format!("cargo run -p netsy-cluster-tests -- run {name} --seed {seed}{server}{nodes}{store}");
+    let replay = format!("cargo run -p netsy-scenarios -- run {name} --seed {seed}{server}{nodes}{store}");
     println!("{name}: {}\n    {replay}", scenario.about);
     let plan = Plan {
         kind: args.server,

@@ -1,6 +1,6 @@
 //! The JSON gateway, over HTTP/1.1 and HTTP/2.
 
-use crate::e2e::locks::await_queue;
+use crate::api::locks::await_queue;
 use base64::Engine;
 use bytes::Bytes;
 use futures::StreamExt;

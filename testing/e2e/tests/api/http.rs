@@ -1,6 +1,6 @@
 //! The health, version and metrics endpoints on the client port.
 
-use crate::e2e::check;
+use crate::api::check;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::rt::TokioExecutor;

@@ -1,6 +1,6 @@
 //! Watch semantics beyond those in `watch_semantics`.
 
-use crate::e2e::check::revision;
+use crate::api::check::revision;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_e2e::ops::{delete, delete_range, op, put, txn, watch_all, watch_key, watch_prefix};

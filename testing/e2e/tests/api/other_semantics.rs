@@ -1,7 +1,7 @@
 //! Details of etcd's leases, limits, membership and maintenance that a reimplementation easily gets wrong.
 
-use crate::e2e::check::{fails, revision};
-use crate::e2e::lease::put_with_short_lease;
+use crate::api::check::{fails, revision};
+use crate::api::lease::put_with_short_lease;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{delete, get, op, prefix, put, txn};
 use netsy_e2e::watch::all_short;

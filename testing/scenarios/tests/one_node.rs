@@ -3,7 +3,7 @@
 use std::process::Command;
 
 fn run(scenario: &str) {
-    let own = std::path::Path::new(env!("CARGO_BIN_EXE_netsy-cluster-tests"));
+    let own = std::path::Path::new(env!("CARGO_BIN_EXE_netsy-scenarios"));
     let netsy = std::env::var_os("NETSY_BIN").map_or_else(|| own.with_file_name("netsy"), Into::into);
     assert!(netsy.exists(), "{} is not there: cargo build -p netsy, or set NETSY_BIN", netsy.display());
     let mut command = Command::new(own);

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Clusters of real processes under faults, each run's history checked (testing/cluster-tests).
+# Clusters of real processes under faults, each run's history checked (testing/scenarios).
 #
-#   scripts/cluster-tests.sh                  the short set, against netsy
-#   scripts/cluster-tests.sh all              every scenario
-#   scripts/cluster-tests.sh NAME...          some; more arguments are passed on (--seed, --times, --keep, --nodes,
+#   scripts/scenarios.sh                  the short set, against netsy
+#   scripts/scenarios.sh all              every scenario
+#   scripts/scenarios.sh NAME...          some; more arguments are passed on (--seed, --times, --keep, --nodes,
 #                                             --store seaweedfs)
-#   scripts/cluster-tests.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/tools.sh builds it)
-#   scripts/cluster-tests.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/reference/benchmarks.md)
+#   scripts/scenarios.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/tools.sh builds it)
+#   scripts/scenarios.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/reference/benchmarks.md)
 #
 # As root, nodes get network namespaces and small disks of their own, without leaving any behind; otherwise scenarios
 # that cut the network or fill a disk say that they were skipped. SeaweedFS comes from scripts/tools.sh.
@@ -21,13 +21,13 @@ need_etcd() {
 
 if [ "${1:-}" = bench ]; then
     need_etcd
-    cargo build --release -p netsy-cluster-tests
+    cargo build --release -p netsy-scenarios
     if [ -z "${NETSY_BIN:-}" ]; then
         # As it is installed (docs/decisions/0019).
         cargo build --profile dist -p netsy
         export NETSY_BIN=$target/dist/netsy
     fi
-    exec "$target/release/netsy-cluster-tests" "$@"
+    exec "$target/release/netsy-scenarios" "$@"
 fi
 server=netsy
 if [ "${1:-}" = etcd ]; then
@@ -41,5 +41,5 @@ else
 fi
 [ $# -gt 0 ] || set -- ci
 # With a test target, cargo resolves the same features as in scripts/test, and shares its build.
-cargo build --profile test --workspace --bin netsy --bin netsy-cluster-tests --test one_node
-exec "$target/debug/netsy-cluster-tests" run "$@" --server "$server"
+cargo build --profile test --workspace --bin netsy --bin netsy-scenarios --test one_node
+exec "$target/debug/netsy-scenarios" run "$@" --server "$server"

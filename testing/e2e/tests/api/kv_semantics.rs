@@ -1,6 +1,6 @@
 //! Details of etcd's KV and transaction semantics that a reimplementation easily gets wrong.
 
-use crate::e2e::check::{delete_at, fails, keys, put_at, range_at, revision, txn_at};
+use crate::api::check::{delete_at, fails, keys, put_at, range_at, revision, txn_at};
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::compare::{CompareResult, TargetUnion};
 use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
