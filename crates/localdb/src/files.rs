@@ -8,7 +8,7 @@ use std::path::Path;
 const STEP: usize = 32 << 10;
 
 #[cfg(feature = "crashfs")]
-pub(crate) use crate::crash_vfs::files::{File, remove_file, rename, sync_dir};
+pub(crate) use netsy_crashfs::files::{File, remove_file, rename, sync_dir};
 
 #[cfg(not(feature = "crashfs"))]
 pub(crate) use plain::{File, remove_file, rename, sync_dir};

@@ -18,8 +18,6 @@ mod checksum;
 mod coalesced_writes;
 mod commit_mark;
 mod connection;
-#[cfg(feature = "crashfs")]
-pub mod crash_vfs;
 mod damage;
 mod data_dir;
 mod data_sync;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
-use netsy_localdb::crash_vfs::{self, Loss, drop_unsynced};
+use netsy_crashfs::{Loss, drop_unsynced};
 use netsy_localdb::{Batch, LocalDb, OpenOptions, Readers, RestoreEnd, RowMutation, Uploaded, Writer};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -64,8 +64,8 @@ fn acknowledge(n: u64) {
 fn open(dir: &Path, vfs: bool) -> (Writer, Readers) {
     let mut options = OpenOptions::new("test");
     if vfs {
-        crash_vfs::enable(dir).expect("enable");
-        options.vfs = Some(crash_vfs::register().expect("register").to_string());
+        netsy_crashfs::enable(dir).expect("enable");
+        options.vfs = Some(netsy_crashfs::register().expect("register").to_string());
     }
     // Another test's child, between its fork and its exec, may still hold the lock of a database that is closed here.
     let give_up = Instant::now() + Duration::from_secs(10);
@@ -102,12 +102,12 @@ fn child() {
 /// Arranges to abort at a later operation, if the parent requested that.
 fn abort_at_crash_point() {
     if let Some(operations) = std::env::var(ABORT_AFTER).ok().and_then(|text| text.parse().ok()) {
-        crash_vfs::abort_after(operations);
+        netsy_crashfs::abort_after(operations);
     }
 }
 
 fn child_commits(dir: &Path, commits: u64) {
-    crash_vfs::enable(dir).expect("enable");
+    netsy_crashfs::enable(dir).expect("enable");
     abort_at_crash_point();
     let (mut writer, _readers) = open(dir, true);
     for _ in 0..commits {
@@ -169,13 +169,13 @@ fn generation(readers: &Readers) -> u64 {
 }
 
 fn child_plain(dir: &Path, synchronous: &str) {
-    crash_vfs::enable(dir).expect("enable");
-    let vfs = crash_vfs::register().expect("register");
+    netsy_crashfs::enable(dir).expect("enable");
+    let vfs = netsy_crashfs::register().expect("register");
     let conn = rusqlite::Connection::open_with_flags_and_vfs(dir.join("plain"), Default::default(), vfs).expect("open");
     conn.pragma_update(None, "journal_mode", "WAL").expect("journal_mode");
     conn.pragma_update(None, "synchronous", "FULL").expect("synchronous");
     conn.execute_batch("CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY, x)").expect("table");
-    crash_vfs::files::sync_dir(dir).expect("sync_dir");
+    netsy_crashfs::files::sync_dir(dir).expect("sync_dir");
     conn.pragma_update(None, "synchronous", synchronous).expect("synchronous");
     let mut n = plain_count(&conn);
     loop {
@@ -191,8 +191,8 @@ fn plain_count(conn: &rusqlite::Connection) -> i64 {
 
 /// Writes objects as the file store does: under a temporary name, followed by a rename.
 fn child_files(dir: &Path, synced: bool) {
-    use crash_vfs::files::{File, create_dir, rename, sync_dir};
-    crash_vfs::enable(dir).expect("enable");
+    use netsy_crashfs::files::{File, create_dir, rename, sync_dir};
+    netsy_crashfs::enable(dir).expect("enable");
     let objects = dir.join("objects");
     if !objects.exists() {
         create_dir(&objects).expect("create_dir");

@@ -5,7 +5,7 @@
 //! reorder writes.
 
 use anyhow::{Context, anyhow, ensure};
-use netsy_localdb::crash_vfs::{self, Loss, files};
+use netsy_crashfs::{Loss, files};
 use netsy_objects::fs_ops::{DirEntry, FsOps, HostFs, NewFile, ReadFile, Stat};
 use netsy_objects::{BucketConfig, Buckets, Provider};
 use std::fs::{self, Permissions};
@@ -38,7 +38,7 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
         }
     }
     for directory in directories {
-        crash_vfs::drop_unsynced(&directory, loss)
+        netsy_crashfs::drop_unsynced(&directory, loss)
             .with_context(|| format!("discarding unsynced writes in {}", directory.display()))?;
     }
     Ok(())
@@ -46,8 +46,8 @@ pub fn recover(dir: &Path) -> anyhow::Result<()> {
 
 /// Starts tracking the data directory. Returns the name of the SQLite VFS to use.
 pub fn track(data_dir: &Path) -> anyhow::Result<String> {
-    crash_vfs::enable(data_dir).with_context(|| format!("tracking {}", data_dir.display()))?;
-    let name = crash_vfs::register().context("registering the VFS with SQLite")?;
+    netsy_crashfs::enable(data_dir).with_context(|| format!("tracking {}", data_dir.display()))?;
+    let name = netsy_crashfs::register().context("registering the VFS with SQLite")?;
     Ok(name.to_string())
 }
 
@@ -57,7 +57,7 @@ pub async fn open(storage: &BucketConfig) -> anyhow::Result<Buckets> {
         return Ok(netsy_objects::open(storage).await?);
     }
     ensure!(storage.extra_latency.is_zero(), "an object store delay cannot be combined with NETSY_CRASHFS");
-    crash_vfs::enable(&storage.path).with_context(|| format!("tracking {}", storage.path.display()))?;
+    netsy_crashfs::enable(&storage.path).with_context(|| format!("tracking {}", storage.path.display()))?;
     Ok(netsy_objects::open_over(storage, Arc::new(CrashFs)).await?)
 }
 
