@@ -557,8 +557,6 @@ pub struct PrimaryView {
     pub quorum_late: bool,
     #[prost(message, optional, tag = "3")]
     pub restorable: ::core::option::Option<primary_view::Restorable>,
-    #[prost(string, optional, tag = "4")]
-    pub bucket_damage: ::core::option::Option<::prost::alloc::string::String>,
     /// The elections that the Primary ran as Elector.
     #[prost(message, repeated, tag = "5")]
     pub elections: ::prost::alloc::vec::Vec<primary_view::Election>,

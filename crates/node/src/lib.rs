@@ -85,10 +85,7 @@ pub use read::KEYS_PER_STEP;
 pub use read::budget::{Reservation, ResponseBudget};
 pub use read::pages::RangePages;
 pub use read::unloaded::{RangeRead, Unloaded};
-pub use status::snapshots::SnapshotSeen;
-pub use status::view::{BucketView, KnownBy, Progress, Restorable, StatusView};
 pub use status::{BucketTestError, NodeStatus, report, stats};
-pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
 pub use upkeep::check::{BucketStatus, INTERVAL_MAX as BUCKET_CHECK_INTERVAL_MAX};
@@ -108,7 +105,7 @@ pub use {
     read::budget::SHORT_BYTES_MAX,
     refill::bucket_move::MoveView,
     refusal::{Refusal, StartFailure},
-    status::{health::NodeHealth, tolerance::Tolerance},
+    status::health::NodeHealth,
     telemetry::{conditions::Condition, probes::Probed, rehearsals::Depth},
     upkeep::verdict::{Restorability, RestoreState},
 };

@@ -61,7 +61,7 @@ impl NodeHealth {
     }
 }
 
-type Reports = BTreeMap<NodeId, NodeHealth>;
+pub(super) type Reports = BTreeMap<NodeId, NodeHealth>;
 
 #[derive(Default)]
 pub(crate) struct Cache {

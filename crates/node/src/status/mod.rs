@@ -1,16 +1,17 @@
 //! What a node reports about itself and its cluster.
 
+mod collect;
 mod derived_conditions;
 pub(crate) mod health;
 pub(crate) mod member_list;
 pub(crate) mod primary_view;
 mod problems;
+mod progress;
 pub mod report;
 pub(crate) mod snapshots;
 pub(crate) mod stall;
 pub mod stats;
 pub(crate) mod tolerance;
-pub(crate) mod view;
 
 use crate::error::StartError;
 use crate::handle::Node;

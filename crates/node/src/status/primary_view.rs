@@ -1,14 +1,12 @@
 //! What only the Primary knows about the cluster, and the peer request by which a replica gets it.
 
-use super::view::progress_of;
+use super::progress::{BY_REPORT, Progress, progress_of};
 use crate::cluster::peers::call::PeerCall;
 use crate::handle::Components;
-use crate::status::view::{KnownBy, Progress, Restorable};
-use crate::upkeep::verdict::{Evidence, Restorability, RestoreState};
+use crate::upkeep::verdict::{Restorability, RestoreState};
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, NodeId, Revision, Term, UnixMillis};
+use netsy_api::ids::{NodeId, Term};
 use netsy_api::peer::{NotRun, PrimaryView as Message, primary_view as wire};
-use netsy_bucket::verify::HistoryStart;
 use netsy_peer::ForwardReply;
 use prost::Message as _;
 use std::sync::Arc;
@@ -49,39 +47,26 @@ impl PrimaryView {
     }
 
     pub(super) fn progress(&self, name: &NodeId) -> Option<Progress> {
-        let node = self.0.nodes.iter().find(|node| node.node_id == name.as_str())?;
-        Some(Progress {
-            held: LogIndex(node.log_end),
-            known_by: if node.reported { KnownBy::Report } else { KnownBy::Primary },
-            lag: node.lag_entries,
-            not_uploaded: node.unarchived_entries,
-            not_uploaded_age: node.unarchived_age_ms.map(Duration::from_millis),
-        })
+        let log = self.0.nodes.iter().find(|node| node.node_id == name.as_str())?;
+        Some(Progress { log: log.clone(), known_by: if log.reported { BY_REPORT } else { "primary" } })
     }
 
     pub(super) fn quorum_late(&self) -> bool {
         self.0.quorum_late
     }
 
-    pub(super) fn restorable(&self) -> Option<Restorable> {
-        let range = self.0.restorable.as_ref()?;
-        let from = HistoryStart { revision: Revision(range.from_revision), time: range.from_ms.map(UnixMillis) };
-        Some(Restorable { from, to: Revision(range.to_revision) })
+    pub(super) fn restorable_range(&self) -> Option<wire::Restorable> {
+        self.0.restorable
     }
 
-    pub(super) fn bucket_damage(&self) -> Option<String> {
-        self.0.bucket_damage.clone()
-    }
-
+    /// A state that this release does not know counts as unknown.
     pub(super) fn verdict(&self) -> Restorability {
         let view = &self.0;
-        match RestoreState::ALL.into_iter().find(|state| state.name() == view.restore_state) {
-            Some(state) => Restorability {
-                state,
-                problems: view.restore_problems.clone(),
-                age: view.restore_age_ms.map(Duration::from_millis),
-            },
-            None => Evidence { damage: view.bucket_damage.as_deref(), ..Evidence::default() }.judge(),
+        let state = RestoreState::ALL.into_iter().find(|state| state.name() == view.restore_state).unwrap_or_default();
+        Restorability {
+            state,
+            problems: view.restore_problems.clone(),
+            age: view.restore_age_ms.map(Duration::from_millis),
         }
     }
 
@@ -95,6 +80,13 @@ async fn request(node: &Components, primary: &NodeId) -> Option<PrimaryView> {
     Some(PrimaryView(Arc::new(Message::decode(response).ok()?)))
 }
 
+/// The revisions that the bucket can restore, by this node's last check. Known only on the Primary.
+pub(super) fn restorable_range(node: &Components) -> Option<wire::Restorable> {
+    let start = node.bucket_checker.status().history_start?;
+    let to_revision = node.local.uploaded().revision.0;
+    Some(wire::Restorable { from_revision: start.revision.0, from_ms: start.time.map(|time| time.0), to_revision })
+}
+
 /// Responds to a replica's request.
 pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
     if !node.driver.role().is_primary() {
@@ -106,30 +98,15 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
     let others = status.nodes.iter().map(|known| &known.node.node_id).filter(|name| *name != me);
     let names: Vec<&NodeId> = others.chain([me]).collect();
     let progress = progress_of(&node, &status, Some(me), &names).await;
-    let nodes = names.iter().zip(progress).filter_map(|(name, progress)| {
-        progress.map(|progress| wire::Node {
-            node_id: name.as_str().to_owned(),
-            log_end: progress.held.0,
-            reported: progress.known_by == KnownBy::Report,
-            lag_entries: progress.lag,
-            unarchived_entries: progress.not_uploaded,
-            unarchived_age_ms: progress.not_uploaded_age.map(|age| age.as_millis() as u64),
-        })
-    });
 
     let elections = node.driver.elections().into_iter();
     let elections = elections.filter_map(|seen| Some(wire::Election { term: seen.term.0, cause: seen.why? }));
 
     let verdict = node.bucket_checker.verdict();
     let view = Message {
-        nodes: nodes.collect(),
+        nodes: progress.into_iter().flatten().map(|progress| progress.log).collect(),
         quorum_late: status.quorum_late,
-        restorable: Restorable::of(&node).map(|Restorable { from, to }| wire::Restorable {
-            from_revision: from.revision.0,
-            from_ms: from.time.map(|time| time.0),
-            to_revision: to.0,
-        }),
-        bucket_damage: node.bucket_checker.status().damage,
+        restorable: restorable_range(&node),
         elections: elections.collect(),
         restore_state: verdict.state.name().to_owned(),
         restore_problems: verdict.problems,

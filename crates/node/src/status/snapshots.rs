@@ -1,7 +1,7 @@
 //! The newest snapshots in the bucket, listed on demand for the status page.
 
+use super::report::Snapshot;
 use crate::handle::Components;
-use netsy_api::ids::{LogIndex, NodeId, Revision, UnixMillis};
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::{list_snapshots, read_snapshot_manifest};
 use parking_lot::Mutex;
@@ -17,31 +17,16 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the request that triggers a listing waits for it.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A snapshot in the bucket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotSeen {
-    /// The last entry it covers.
-    pub index: LogIndex,
-    /// The revision at that entry.
-    pub revision: Revision,
-    /// The number of rows.
-    pub rows: u64,
-    /// The node that wrote it.
-    pub node_id: NodeId,
-    /// When it was started, by the writer's clock.
-    pub at: UnixMillis,
-}
-
 #[derive(Default)]
 pub(super) struct SnapshotList {
     listed_at: Mutex<Option<Instant>>,
     /// `None` until the bucket has responded.
-    snapshots: watch::Sender<Option<Arc<Vec<SnapshotSeen>>>>,
+    snapshots: watch::Sender<Option<Vec<Snapshot>>>,
 }
 
 /// The newest snapshots in the bucket, newest first. The list is at most 30 seconds old while the bucket responds.
 /// `None` until the first listing completes.
-pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<SnapshotSeen>>> {
+pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Vec<Snapshot>> {
     let list = &node.status_cache.snapshots;
     let is_due = {
         let mut listed_at = list.listed_at.lock();
@@ -61,7 +46,7 @@ pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<Snapshot
                 () = task_node.host.wait_ended() => {}
                 listed = newest(&task_node) => match listed {
                     Ok(listed) => {
-                        task_node.status_cache.snapshots.snapshots.send_replace(Some(Arc::new(listed)));
+                        task_node.status_cache.snapshots.snapshots.send_replace(Some(listed));
                     }
                     // The status page reports the bucket's health, and the components that need the bucket log its
                     // failures.
@@ -77,22 +62,22 @@ pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<Snapshot
     list.snapshots.borrow().clone()
 }
 
-async fn newest(node: &Components) -> Result<Vec<SnapshotSeen>, ReadError> {
+async fn newest(node: &Components) -> Result<Vec<Snapshot>, ReadError> {
     let known = node.status_cache.snapshots.snapshots.borrow().clone().unwrap_or_default();
     let mut found = vec![];
     for index in list_snapshots(&**node.object_log.bucket()).await?.into_iter().rev().take(SNAPSHOTS_MAX) {
         // Snapshots are immutable.
-        if let Some(known) = known.iter().find(|known| known.index == index) {
+        if let Some(known) = known.iter().find(|known| known.last_entry == index.0) {
             found.push(known.clone());
             continue;
         }
         match read_snapshot_manifest(node.object_log.bucket(), &node.config.cluster_id, index).await {
-            Ok(manifest) => found.push(SnapshotSeen {
-                index,
-                revision: manifest.revision,
+            Ok(manifest) => found.push(Snapshot {
+                last_entry: index.0,
+                revision: manifest.revision.0,
                 rows: manifest.rows,
-                node_id: manifest.node_id,
-                at: manifest.created_at,
+                node: manifest.node_id.to_string(),
+                at_ms: manifest.created_at.0,
             }),
             Err(error @ ReadError::Store(_)) => return Err(error),
             // Garbage-collected since the listing, or corrupt, which garbage collection and restores report.

@@ -1,7 +1,7 @@
 //! How many more voters the cluster can lose and still commit writes and elect a Primary.
 
-use super::health::NodeHealth;
-use super::view::StatusView;
+use super::health::{NodeHealth, Reports};
+use super::progress::Progress;
 use crate::handle::Node;
 use crate::membership::operator::ClusterView;
 use netsy_api::ids::NodeId;
@@ -14,7 +14,7 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 
 /// What the cluster can still survive. A stop counts as a crash, because a node may fail to give up its vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tolerance {
+pub(super) struct Tolerance {
     /// The voters that are connected, have the database that holds their vote, store writes and have caught up.
     pub healthy: BTreeSet<NodeId>,
     /// The voters that would be healthy, except that they made no report.
@@ -27,7 +27,7 @@ pub struct Tolerance {
 
 impl Tolerance {
     /// How many of the healthy voters may fail.
-    pub fn spare(&self) -> usize {
+    pub(super) fn spare(&self) -> usize {
         if !self.is_confirmed {
             return 0;
         }
@@ -107,9 +107,13 @@ fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool, responding: Re
 }
 
 impl Node {
-    /// Judges an [`overview`](Self::overview) and the [reports](Self::health_of_nodes) of the nodes.
-    pub fn tolerance(&self, status_view: &StatusView, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
-        let cluster = &status_view.cluster;
+    /// `progress` is that of the cluster's nodes, in their order.
+    pub(super) fn tolerance(
+        &self,
+        cluster: &ClusterView,
+        progress: &[Option<Progress>],
+        health: &Reports,
+    ) -> Tolerance {
         let elections = self.elections();
         let is_delegated = self.elects_without_bucket();
 
@@ -119,10 +123,10 @@ impl Node {
         let mut healthy = BTreeSet::new();
         let mut unreported = BTreeSet::new();
         let mut responding = 0;
-        for (node, progress) in cluster.nodes.iter().zip(&status_view.progress) {
+        for (node, progress) in cluster.nodes.iter().zip(progress) {
             let holds_vote = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.
-            let lags = progress.and_then(|progress| progress.lag).is_some_and(|lag| lag > LAG_ENTRIES_MAX);
+            let lags = progress.as_ref().is_some_and(|progress| progress.log.lag_entries > Some(LAG_ENTRIES_MAX));
             responding += usize::from(holds_vote && node.answers);
             if !holds_vote || !node.answers || lags {
                 continue;

@@ -12,7 +12,7 @@ const ELECTIONS_MAX: usize = 10;
 
 /// An election that this node observed: a new Primary began to serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ElectionSeen {
+pub(crate) struct ElectionSeen {
     /// The new term.
     pub term: Term,
     /// The new Primary.

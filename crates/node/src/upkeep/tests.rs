@@ -66,7 +66,6 @@ async fn the_verdict_follows_the_key_files() {
     let status = node.bucket_status();
     assert!(status.failing_wrapping_keys == 1 && status.problems()[0].contains("first fails"), "{status:?}");
 
-    // The status merges the two lists only if a line of the report has the text of the other.
     let report = node.health_of_nodes(crate::Depth::Machine).await.into_values().next().expect("its own report");
     assert!(matches!(&report.problems[..], [line] if line.starts_with(&status.problems()[0])), "{report:?}");
     assert!(report.conditions.iter().any(|condition| condition.name == "wrapping_key_failing"), "{report:?}");
@@ -74,7 +73,7 @@ async fn the_verdict_follows_the_key_files() {
     fs::remove_file(second).expect("removed");
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
     assert!(!node.survives().expect("a line").contains(PROMISE));
-    assert_eq!(node.status_view().await.bucket.restorable, None);
+    assert!(node.cluster_status(crate::Depth::Machine).await.bucket.restorable.is_none());
 
     fs::write(first, key).expect("written");
     assert_eq!(check(&node).await, RestoreState::Restorable);

@@ -3,7 +3,7 @@
 //! docs/reference/status.md describes the fields. They are never removed and never change their meaning, and they contain
 //! no client keys or values.
 //!
-//! Not here: filling the fields (`netsy-service`), HTTP (`netsy-server`), and polling and formatting (`netsy`).
+//! Not here: filling the fields (`collect`), HTTP (`netsy-server`), and polling and formatting (`netsy`).
 
 mod all_clear;
 mod fields;
