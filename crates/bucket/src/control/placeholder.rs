@@ -49,17 +49,22 @@ impl BackupUpkeep {
 }
 
 /// Stored among the fields of [`Contents::Backup`], the only place where older releases ignore unknown ones.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupDetails {
     /// The source's identity, once it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_uid: Option<ClusterIdentity>,
     /// How long points are kept. `None`: forever.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_ms: Option<u64>,
     /// The source's settings at the last run. `None` if a release that does not record them made that run.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
     /// The URL of the cluster's own bucket at the last run, if that run recorded it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
     /// The data key of the cluster's new objects at the last run, if that run recorded it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub data_key: Option<KeyId>,
 }
 
@@ -80,16 +85,8 @@ enum StoredContents {
     Backup {
         origin: Option<String>,
         state: Option<BackupState>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        cluster_uid: Option<ClusterIdentity>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        retention_ms: Option<u64>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        replication: Option<Replication>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        location: Option<String>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        data_key: Option<KeyId>,
+        #[serde(flatten)]
+        details: BackupDetails,
         #[serde(default, skip_serializing_if = "BackupUpkeep::is_empty")]
         upkeep: BackupUpkeep,
     },
@@ -101,20 +98,9 @@ impl From<Stored> for Placeholder {
             StoredContents::UnfinishedRestore => {
                 (Contents::UnfinishedRestore, BackupDetails::default(), BackupUpkeep::default())
             }
-            StoredContents::Backup {
-                origin,
-                state,
-                cluster_uid,
-                retention_ms,
-                replication,
-                location,
-                data_key,
-                upkeep,
-            } => (
-                Contents::Backup { origin, state },
-                BackupDetails { cluster_uid, retention_ms, replication, location, data_key },
-                upkeep,
-            ),
+            StoredContents::Backup { origin, state, details, upkeep } => {
+                (Contents::Backup { origin, state }, details, upkeep)
+            }
         };
         Self { schema_version, cluster_id, nonce, holds, details, upkeep }
     }
@@ -122,19 +108,9 @@ impl From<Stored> for Placeholder {
 
 impl From<Placeholder> for Stored {
     fn from(Placeholder { schema_version, cluster_id, nonce, holds, details, upkeep }: Placeholder) -> Self {
-        let BackupDetails { cluster_uid, retention_ms, replication, location, data_key } = details;
         let holds = match holds {
             Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
-            Contents::Backup { origin, state } => StoredContents::Backup {
-                origin,
-                state,
-                cluster_uid,
-                retention_ms,
-                replication,
-                location,
-                data_key,
-                upkeep,
-            },
+            Contents::Backup { origin, state } => StoredContents::Backup { origin, state, details, upkeep },
         };
         Self { schema_version, cluster_id, nonce, holds }
     }
