@@ -98,12 +98,7 @@ pub fn decode_chunk_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<ChunkFi
     let meta = meta_of(&file.header)?;
     check_meta(&meta, file.records_count())?;
     let mut check = EntryCheck::new(meta.first_index, meta.first_position, meta.term);
-    let mut entries = Vec::with_capacity(file.records_count() as usize);
-    while let Some((number, message)) = file.next_record()? {
-        let entry = read_entry(message, number)?;
-        check.entry(&entry)?;
-        entries.push(Arc::new(entry));
-    }
+    let entries = check.read_entries(&mut file)?;
     check.finish(meta.last_index, meta.last_position)?;
     let footer = file.finish()?;
     if !footer.chunks.is_empty() {
@@ -228,6 +223,17 @@ impl EntryCheck {
         self.term = entry.term.0;
         self.revision = entry.revision.0;
         Ok(())
+    }
+
+    /// Decodes and checks every record of `file`.
+    pub(super) fn read_entries(&mut self, file: &mut FileReader) -> Result<Vec<Arc<Entry>>, FormatError> {
+        let mut entries = Vec::with_capacity(file.records_count() as usize);
+        while let Some((number, message)) = file.next_record()? {
+            let entry = read_entry(message, number)?;
+            self.entry(&entry)?;
+            entries.push(Arc::new(entry));
+        }
+        Ok(entries)
     }
 
     pub(super) fn finish(&self, last_index: LogIndex, last_position: Position) -> Result<(), FormatError> {

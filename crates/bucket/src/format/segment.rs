@@ -5,7 +5,7 @@
 use super::chunk::{ChunkFile, EntryCheck, check_span, session_of};
 use super::error::FormatError;
 use super::file::{BodyWriter, EncodedFile, FileReader, assemble};
-use super::record::{entry_len, read_entry};
+use super::record::entry_len;
 use crate::format::DataKey;
 use bytes::Bytes;
 use netsy_api::file::{self, FileHeader, Kind};
@@ -170,12 +170,7 @@ pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<Segme
     check_span(first_index, last_index, first_position, last_position, file.records_count())?;
 
     let mut check = EntryCheck::new(first_index, first_position, Term(header.term));
-    let mut entries = Vec::with_capacity(file.records_count() as usize);
-    while let Some((number, message)) = file.next_record()? {
-        let entry = read_entry(message, number)?;
-        check.entry(&entry)?;
-        entries.push(Arc::new(entry));
-    }
+    let entries = check.read_entries(&mut file)?;
     check.finish(last_index, last_position)?;
 
     let footer = file.finish()?;
