@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::key_index::Version;
+use crate::request::{Evaluated, Outcome};
 use crate::store::{DeadRow, Mark, Pending, Store, Undo};
 use crate::system_records::RecordError;
 use crate::types::{Event, EventKind, KvRef, ValueRef};
@@ -44,6 +45,13 @@ pub(crate) struct Committed {
     pub(crate) first_position: Position,
     pub(crate) events: Vec<Event>,
     pub(crate) revision: Revision,
+}
+
+impl Committed {
+    pub(crate) fn with_outcome(self, outcome: Outcome) -> Evaluated {
+        let Self { entry, first_position, events, revision } = self;
+        Evaluated { entry, first_position, outcome, events, revision }
+    }
 }
 
 impl<'a> Effects<'a> {

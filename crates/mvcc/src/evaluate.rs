@@ -69,13 +69,7 @@ impl Store {
                     self.lessor.extend(*id, *ttl_seconds, *now_ms);
                     self.lessor.open_timer(*id, self.head.index);
                 }
-                Ok(Evaluated {
-                    entry: done.entry,
-                    first_position: done.first_position,
-                    outcome,
-                    events: done.events,
-                    revision: done.revision,
-                })
+                Ok(done.with_outcome(outcome))
             }
             Err(error) => {
                 effects.abort();

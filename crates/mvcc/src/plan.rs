@@ -53,14 +53,7 @@ impl Store {
             return Err(error);
         }
 
-        let done = effects.commit(term, now, None);
-        let evaluated = Evaluated {
-            entry: done.entry,
-            first_position: done.first_position,
-            outcome: Outcome::Txn(TxnResult::default()),
-            events: done.events,
-            revision: done.revision,
-        };
+        let evaluated = effects.commit(term, now, None).with_outcome(Outcome::Txn(TxnResult::default()));
         Ok((evaluated, conflicts))
     }
 

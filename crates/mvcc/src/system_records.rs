@@ -113,13 +113,6 @@ impl Store {
             effects.abort();
             return Err(AuthError::InvalidManagement);
         }
-        let done = effects.commit(term, now, None);
-        Ok(Evaluated {
-            entry: done.entry,
-            first_position: done.first_position,
-            outcome: Outcome::Txn(TxnResult::default()),
-            events: done.events,
-            revision: done.revision,
-        })
+        Ok(effects.commit(term, now, None).with_outcome(Outcome::Txn(TxnResult::default())))
     }
 }
