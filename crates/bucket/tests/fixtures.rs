@@ -384,8 +384,7 @@ fn a_manifest_keeps_what_a_newer_netsy_added_and_refuses_a_newer_version() {
     let more = text.replacen("\"term\": 4", "\"term\": 4, \"colour\": {\"of\": \"later\"}", 1);
     let read = ClusterManifest::from_json(more.as_bytes()).unwrap();
     assert_eq!(read.extra["colour"]["of"], "later");
-    let next = read.succeeded_by(Nonce(77), |manifest| manifest.term = Term(5));
-    assert_eq!((next.term, next.config_version, next.nonce), (Term(5), 10, Nonce(77)));
+    let next = ClusterManifest { term: Term(5), ..read };
     assert_eq!(ClusterManifest::from_json(&next.to_json().unwrap()).unwrap().extra["colour"]["of"], "later");
 
     let newer = text.replacen("\"schema_version\": 2", "\"schema_version\": 4", 1);

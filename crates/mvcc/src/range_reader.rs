@@ -319,16 +319,9 @@ impl RangeReader {
         }
     }
 
-    /// Whether keys are collected in their final order, so that [`take_page`](Self::take_page) can stream them.
-    ///
-    /// That requires ascending key order and no revision filter.
-    pub fn can_page(&self) -> bool {
-        self.filters.is_none() && self.target == SortTarget::Key && self.order != SortOrder::Descend
-    }
-
     /// Takes the keys collected since the last call, which the budgets of the steps in between bound.
     ///
-    /// Requires [`can_page`](Self::can_page). `finish` returns the remaining keys.
+    /// Requires ascending key order and no revision filter. `finish` returns the remaining keys.
     pub fn take_page(&mut self) -> Vec<KvRef> {
         std::mem::take(&mut self.kvs)
     }

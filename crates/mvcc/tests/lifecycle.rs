@@ -398,7 +398,6 @@ fn pages_add_up_to_the_range() {
     let request = RangeRequest { limit: 42, ..range("k", "l") };
     let whole = h.range(&request).unwrap();
     let mut reader = RangeReader::new(&request, &h.store).unwrap();
-    assert!(reader.can_page());
     let mut pages = Vec::new();
     while !reader.step(&h.store, 10).unwrap() {
         let page = reader.take_page();

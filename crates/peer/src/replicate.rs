@@ -140,16 +140,6 @@ impl EncodedEntries {
         Self(out.freeze())
     }
 
-    /// Combines entries that are each already encoded as a [`file::Entry`].
-    pub fn from_encoded<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> Self {
-        let mut out = BytesMut::new();
-        for entry in entries {
-            put_length(ENTRIES_FIELD, entry.len(), &mut out);
-            out.extend_from_slice(entry);
-        }
-        Self(out.freeze())
-    }
-
     /// The encoded size in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -290,7 +280,6 @@ mod tests {
         assert_eq!(PrimaryFrame::decode(&parts[..]), Ok(append_frame(whole.clone())));
         assert_eq!(parts, append_frame(whole.clone()).encode_to_vec());
         assert_eq!(decode_entries(&whole), Ok(entries));
-        assert_eq!(EncodedEntries::from_encoded(whole.entries.iter().map(|e| &e[..])), encoded);
     }
 
     #[test]

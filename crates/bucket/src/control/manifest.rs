@@ -192,17 +192,6 @@ pub struct ClusterManifest {
     pub extra: Extra,
 }
 
-impl ClusterManifest {
-    /// The next manifest to swap in: applies `change`, increments `config_version` and sets the nonce (R1).
-    pub fn succeeded_by(&self, nonce: Nonce, change: impl FnOnce(&mut Self)) -> Self {
-        let mut next = self.clone();
-        change(&mut next);
-        next.config_version = self.config_version + 1;
-        next.nonce = nonce;
-        next
-    }
-}
-
 impl JsonObject for ClusterManifest {
     const WHAT: &'static str = "the manifest cluster.json";
 
