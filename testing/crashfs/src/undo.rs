@@ -39,7 +39,7 @@ pub fn abort_after(operations: u32) {
 }
 
 fn count_operation() {
-    let left = OPERATIONS_LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| (left >= 0).then_some(left - 1));
+    let left = OPERATIONS_LEFT.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| (left >= 0).then_some(left - 1));
     if left == Ok(0) {
         std::process::abort();
     }
