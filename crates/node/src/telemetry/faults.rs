@@ -1,8 +1,8 @@
 //! Tracks persistent faults for logging and readiness: object storage calls that were rejected or returned unusable
 //! data, and loads of the object log that the local database could not store.
 //!
-//! The calls are retried, because an operator may fix the cause. A fault is logged when it first occurs, when its cause
-//! changes, and then once a minute.
+//! The calls are retried, because an operator may fix the cause. A fault is logged when it first occurs, and then once a
+//! minute.
 
 use netsy_objects::layout;
 use netsy_protocol::command::BucketCall;
@@ -148,18 +148,18 @@ fn record(
 ) -> LogAction {
     match result {
         BucketResult::Refused(why) => {
-            let new = || Fault { why: String::new(), since: now, logged_at: now, last: now, in_flight: false, local };
-            let fault = faults.entry(subject).or_insert_with(new);
-            fault.last = now;
-            fault.in_flight = false;
-            fault.local = local;
+            let earlier = faults.remove(&subject);
+            let since = earlier.as_ref().map_or(now, |earlier| earlier.since);
+            // A fault of the local database is another event than one of the bucket.
+            let logged_at = earlier.filter(|earlier| earlier.local == local).map(|earlier| earlier.logged_at);
+            let recent_log = logged_at.filter(|at| now.saturating_duration_since(*at) < LOG_INTERVAL);
 
-            if cause(&fault.why) == cause(why) && now.saturating_duration_since(fault.logged_at) < LOG_INTERVAL {
+            let logged_at = recent_log.unwrap_or(now);
+            faults.insert(subject, Fault { why: why.clone(), since, logged_at, last: now, in_flight: false, local });
+            if recent_log.is_some() {
                 return LogAction::Nothing;
             }
-            fault.why = why.clone();
-            fault.logged_at = now;
-            LogAction::Failing(now.saturating_duration_since(fault.since))
+            LogAction::Failing(now.saturating_duration_since(since))
         }
         // Neither result shows whether the fault persists.
         BucketResult::Unknown | BucketResult::Lost => {
@@ -173,28 +173,6 @@ fn record(
             None => LogAction::Nothing,
         },
     }
-}
-
-/// Strips what varies between retries from an error: the elapsed time in HTTP errors, and S3's request ids.
-fn cause(why: &str) -> String {
-    let mut text = why.to_owned();
-    for name in ["RequestId", "HostId"] {
-        let begin = format!("<{name}>");
-        let end = format!("</{name}>");
-        while let Some(from) = text.find(&begin)
-            && let Some(length) = text[from..].find(&end)
-        {
-            text.replace_range(from..from + length + end.len(), "");
-        }
-    }
-    text.split(' ').filter(|word| !is_time(word)).collect::<Vec<_>>().join(" ")
-}
-
-/// Whether `word` is a duration such as `12.5ms`.
-fn is_time(word: &str) -> bool {
-    let word = word.trim_end_matches(',');
-    let number = word.trim_end_matches(['n', 'µ', 'm', 's']);
-    number.len() < word.len() && number.parse::<f64>().is_ok()
 }
 
 fn current(faults: &HashMap<Subject, Fault>, all: bool, now: Instant) -> Option<String> {
@@ -226,41 +204,16 @@ mod tests {
         for second in 1..50 {
             assert_eq!(record(&mut faults, refused("chunk 7"), second), LogAction::Nothing);
         }
-        assert_eq!(
-            record(&mut faults, refused("chunk 8"), 50),
-            LogAction::Failing(Duration::from_secs(50)),
-            "it changed"
-        );
+        assert_eq!(record(&mut faults, refused("chunk 8"), 50), LogAction::Nothing);
+        assert_eq!(current(&faults, false, at(50)).unwrap(), "object storage: chunk 8");
         assert_eq!(record(&mut faults, BucketResult::Unknown, 51), LogAction::Nothing);
-        assert_eq!(record(&mut faults, refused("chunk 8"), 109), LogAction::Nothing);
-        assert_eq!(record(&mut faults, refused("chunk 8"), 110), LogAction::Failing(Duration::from_secs(110)));
+        assert_eq!(record(&mut faults, refused("chunk 8"), 60), LogAction::Failing(Duration::from_secs(60)));
+        assert_eq!(record(&mut faults, refused("chunk 8"), 110), LogAction::Nothing);
         assert_eq!(
             record(&mut faults, BucketResult::Loaded(None), 111),
             LogAction::Recovered(Duration::from_secs(111))
         );
         assert!(faults.is_empty());
-    }
-
-    #[test]
-    fn errors_that_differ_only_in_request_id_and_duration_are_one_fault() {
-        let mut faults = HashMap::new();
-        let begun = Instant::now();
-        let of = Subject::of(&BucketCall::ReadLock);
-        let mut record = |code: &str, took: &str, id: &str, seconds| {
-            let why = format!(
-                "object storage: get \"elector.json\": Error performing GET https://b.s3.amazonaws.com/elector.json in \
-                 {took} - Server returned non-2xx status code: 403 Forbidden: <Error><Code>{code}</Code>\
-                 <RequestId>{id}</RequestId><HostId>{id}/+=</HostId></Error>"
-            );
-            record(&mut faults, of, &BucketResult::Refused(why), false, begun + Duration::from_secs(seconds))
-        };
-        assert_eq!(record("AccessDenied", "31.337ms", "4442587FB7D0A2F9", 0), LogAction::Failing(Duration::ZERO));
-        assert_eq!(record("AccessDenied", "1.2s", "0A49CE4060975EAC", 1), LogAction::Nothing);
-        assert_eq!(record("AccessDenied", "912.4µs,", "79104EXAMPLEB723", 2), LogAction::Nothing);
-        assert_eq!(
-            record("InvalidAccessKeyId", "31ms", "656c76696e6727", 3),
-            LogAction::Failing(Duration::from_secs(3))
-        );
     }
 
     #[test]
