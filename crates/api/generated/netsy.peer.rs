@@ -340,6 +340,10 @@ pub mod replica_frame {
 /// From the Primary to a replica.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrimaryFrame {
+    /// With a Leading or a LoadObjectLog: the first entries of the newest terms in the Primary's log, as far as it knows them, in
+    /// ascending order (R22).
+    #[prost(message, repeated, tag = "96")]
+    pub term_starts: ::prost::alloc::vec::Vec<TermStart>,
     #[prost(oneof = "primary_frame::Kind", tags = "1, 2, 3, 4, 5")]
     pub kind: ::core::option::Option<primary_frame::Kind>,
 }
@@ -407,24 +411,14 @@ pub struct Leading {
     #[prost(message, optional, tag = "7")]
     pub log_end: ::core::option::Option<LogPoint>,
 }
-/// A further field of the PrimaryFrame that holds a Leading or a LoadObjectLog: the first entries of the newest terms in the
-/// Primary's log, as far as it knows them, in ascending order (R22).
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TermStarts {
-    #[prost(message, repeated, tag = "96")]
-    pub starts: ::prost::alloc::vec::Vec<term_starts::Start>,
-}
-/// Nested message and enum types in `TermStarts`.
-pub mod term_starts {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Start {
-        #[prost(uint64, tag = "1")]
-        pub term: u64,
-        #[prost(uint64, tag = "2")]
-        pub index: u64,
-        #[prost(int64, tag = "3")]
-        pub time_ms: i64,
-    }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TermStart {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(int64, tag = "3")]
+    pub time_ms: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Recovered {

@@ -67,11 +67,6 @@ impl<Out: Message> FrameSender<Out> {
         self.outbox.push_wait(frame).await.map(|_| ())
     }
 
-    /// Like [`send`](Self::send), for a frame with `more` fields, which a release that does not know them ignores.
-    pub async fn send_with(&self, frame: &Out, more: &impl Message) -> Result<(), SendError> {
-        self.send_parts(&frame.encode_to_vec(), &more.encode_to_vec().into()).await
-    }
-
     async fn send_parts(&self, head: &[u8], body: &Bytes) -> Result<(), SendError> {
         loop {
             match self.outbox.push_parts(head, body) {
@@ -165,7 +160,7 @@ pub fn decode_entries(append: &Append) -> Result<Vec<Entry>, Lost> {
 
 /// Wraps an append in a frame.
 pub fn append_frame(append: Append) -> PrimaryFrame {
-    PrimaryFrame { kind: Some(peer::primary_frame::Kind::Append(append)) }
+    PrimaryFrame { kind: Some(peer::primary_frame::Kind::Append(append)), term_starts: vec![] }
 }
 
 /// The source of a receiver's frames.
@@ -191,11 +186,6 @@ impl<In: Message + Default> FrameReceiver<In> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// Like [`next`](Self::next), with the fields of [`FrameSender::send_with`].
-    pub async fn next_with<More: Message + Default>(&mut self) -> Result<Option<(In, More)>, Lost> {
-        poll_fn(|cx| self.poll_decoded(cx, |bytes| Ok((In::decode(bytes.clone())?, More::decode(bytes)?)))).await
-    }
-
     /// The number of bytes received of a partial frame. It grows as the frame arrives.
     pub fn partial_bytes(&self) -> usize {
         match &self.body {
@@ -206,14 +196,6 @@ impl<In: Message + Default> FrameReceiver<In> {
 
     /// [`Self::next`] for hand-written futures.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<In>, Lost>> {
-        self.poll_decoded(cx, In::decode)
-    }
-
-    fn poll_decoded<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        decode: impl Fn(Bytes) -> Result<T, prost::DecodeError>,
-    ) -> Poll<Result<Option<T>, Lost>> {
         let lost = loop {
             match &mut self.body {
                 Body::Expected { response, message_bytes_max } => match ready!(Pin::new(response).poll(cx)) {
@@ -221,7 +203,7 @@ impl<In: Message + Default> FrameReceiver<In> {
                     Err(error) => break Lost::Broken(error.to_string()),
                 },
                 Body::Open(inbox) => match ready!(inbox.poll_next(cx)) {
-                    Ok(Some(bytes)) => match decode(bytes) {
+                    Ok(Some(bytes)) => match In::decode(bytes) {
                         Ok(frame) => return Poll::Ready(Ok(Some(frame))),
                         Err(error) => break Lost::Malformed(error.to_string()),
                     },

@@ -106,7 +106,7 @@ fn replication_frames_match_their_fixtures() {
     let run = |term, last_index| Run { term, last_index };
     let log_end = Some(LogPoint { seq: 5, term: 3, last_index: 90, last_term: 2, next_position: 101, revision: 88 });
     let up = |kind| ReplicaFrame { kind: Some(kind) };
-    let down = |kind| PrimaryFrame { kind: Some(kind) };
+    let down = |kind| PrimaryFrame { kind: Some(kind), term_starts: vec![] };
     let process = Process { node_id: "a".into(), incarnation: vec![1; 16].into(), session: vec![2; 16].into() };
     let follow = Follow {
         process: Some(process),

@@ -206,10 +206,12 @@ impl Streams {
             });
         }
 
+        let mut encoded = wire::from_primary(&frame, self.tail_update(sent_tail));
         let is_first = matches!(frame, ToReplica::Welcome(_) | ToReplica::LoadObjectLog);
-        let starts = if is_first { self.local.term_starts.all() } else { vec![] };
-        let encoded = wire::from_primary(&frame, self.tail_update(sent_tail));
-        sender.send_with(&encoded, &wire::term_starts(&starts)).await.ok()
+        if is_first {
+            encoded.term_starts = self.local.term_starts.all().iter().map(wire::term_start).collect();
+        }
+        sender.send(&encoded).await.ok()
     }
 
     /// The object log's end, unless it has already been sent.

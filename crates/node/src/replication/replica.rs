@@ -106,7 +106,7 @@ impl Streams {
         loop {
             let next = tokio::select! {
                 biased;
-                next = receiver.next_with() => next,
+                next = receiver.next() => next,
                 _ = liveness.tick() => {
                     // Heartbeats queue behind a large entry, whose transfer may outlast the heartbeat timeout.
                     let before = std::mem::replace(&mut partial_bytes, receiver.partial_bytes());
@@ -116,7 +116,7 @@ impl Streams {
                     continue;
                 }
             };
-            let (frame, term_starts) = match next {
+            let frame = match next {
                 Ok(Some(received)) => received,
                 Ok(None) => return,
                 Err(lost) => {
@@ -124,7 +124,8 @@ impl Streams {
                     return;
                 }
             };
-            if let Some(local_start) = self.local.term_starts.conflict_with(wire::from_term_starts(term_starts)) {
+            let term_starts = frame.term_starts.iter().map(wire::from_term_start);
+            if let Some(local_start) = self.local.term_starts.conflict_with(term_starts) {
                 return driver.term_reused(stream, local_start);
             }
 

@@ -55,17 +55,12 @@ pub(crate) fn from_point(p: Option<peer::LogPoint>) -> Result<Option<LogPoint>, 
     }))
 }
 
-pub(crate) fn term_starts(starts: &[TermStart]) -> peer::TermStarts {
-    let start = |s: &TermStart| peer::term_starts::Start { term: s.term.0, index: s.index.0, time_ms: s.time.0 };
-    peer::TermStarts { starts: starts.iter().map(start).collect() }
+pub(crate) fn term_start(start: &TermStart) -> peer::TermStart {
+    peer::TermStart { term: start.term.0, index: start.index.0, time_ms: start.time.0 }
 }
 
-pub(crate) fn from_term_starts(wire: peer::TermStarts) -> impl Iterator<Item = TermStart> {
-    wire.starts.into_iter().map(|s| TermStart {
-        term: Term(s.term),
-        index: LogIndex(s.index),
-        time: UnixMillis(s.time_ms),
-    })
+pub(crate) fn from_term_start(start: &peer::TermStart) -> TermStart {
+    TermStart { term: Term(start.term), index: LogIndex(start.index), time: UnixMillis(start.time_ms) }
 }
 
 /// Encodes a replica's handshake.
@@ -171,7 +166,7 @@ pub(crate) fn from_primary(frame: &ToReplica, log_end: Option<LogPoint>) -> peer
             snapshots: beat.snapshots,
         }),
     };
-    peer::PrimaryFrame { kind: Some(kind) }
+    peer::PrimaryFrame { kind: Some(kind), term_starts: vec![] }
 }
 
 /// Encodes an append without its entries.

@@ -44,7 +44,7 @@ async fn the_last_frame_arrives_on_each_of_many_streams_that_end_at_once() {
         let replicate: ReplicateFn = Box::new(|_, mut stream| {
             async move {
                 stream.receiver.next().await.expect("sound");
-                stream.sender.try_send(&PrimaryFrame { kind: None }).expect("room");
+                stream.sender.try_send(&PrimaryFrame { kind: None, term_starts: vec![] }).expect("room");
                 drop(stream);
             }
             .boxed()
@@ -55,7 +55,7 @@ async fn the_last_frame_arrives_on_each_of_many_streams_that_end_at_once() {
         for _ in 0..50 {
             let mut stream = a.peer(&b).follow().await.expect("connected");
             stream.sender.try_send(&follow()).expect("room");
-            assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None })));
+            assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None, term_starts: vec![] })));
             assert_eq!(stream.receiver.next().await, Ok(None));
         }
     })
@@ -221,7 +221,7 @@ async fn a_frame_of_unknown_kind_is_delivered_and_keeps_the_connection() {
         async move {
             // The Primary sends a frame without a kind, which is how an unknown frame decodes.
             let _ = stream.receiver.next().await;
-            let _ = stream.sender.try_send(&PrimaryFrame { kind: None });
+            let _ = stream.sender.try_send(&PrimaryFrame { kind: None, term_starts: vec![] });
             std::future::pending().await
         }
         .boxed()
@@ -229,6 +229,6 @@ async fn a_frame_of_unknown_kind_is_delivered_and_keeps_the_connection() {
     let (a, b) = Tls(None).pair(quiet(), never(), replicate).await;
     let mut stream = a.peer(&b).follow().await.expect("connected");
     stream.sender.try_send(&follow()).expect("room");
-    assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None })));
+    assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None, term_starts: vec![] })));
     assert!(a.peer(&b).can_request());
 }
