@@ -116,10 +116,10 @@ pub async fn write_snapshot(
 ) -> Result<CheckedSnapshot, WriteError> {
     let index = spec.covers.last_index;
     let base = find_base(bucket, &spec, known).await?;
-    let key = key_to_write(bucket, &layout::snapshot_manifest(index)).await?;
+    let data_key = key_to_write(bucket, &layout::snapshot_manifest(index)).await?;
 
     let mut writer =
-        PartsWriter::new(bucket, &spec, base.as_ref().map(CheckedSnapshot::manifest), key.clone(), options);
+        PartsWriter::new(bucket, &spec, base.as_ref().map(CheckedSnapshot::manifest), data_key.clone(), options);
     let mut rows = std::pin::pin!(rows);
     while let Some(batch) = rows.next().await {
         let batch = batch.map_err(|error| WriteError::Rows { index, reason: error.to_string() })?;
@@ -129,9 +129,11 @@ pub async fn write_snapshot(
     netsy_runtime::hold::point("snapshot.parts-written").await;
 
     let manifest = manifest_of(&spec, base.as_ref(), parts);
-    create_manifest(bucket, &manifest, key.as_deref()).await?;
+    // Fails with `NotNewer` if another node has already written a snapshot at this index.
+    create_manifest(bucket, &manifest, data_key.as_deref()).await?;
 
     let checked = check_written(bucket, &manifest, base.as_ref()).await?;
+    // The create succeeded, but the bucket now holds a different snapshot at this index.
     if **checked.manifest() != manifest {
         return Err(WriteError::NotNewer { wanted: index, existing: index });
     }
