@@ -56,6 +56,7 @@ impl LocalDb {
         let path = &dir.database().to_path_buf();
 
         check_damage_marker(path)?;
+        // The watermark is a file beside the database. It exists once netsy has committed to a database at this path.
         let watermark = Watermark::open(path)?;
         // SQLite would take an empty file for a new database and delete its write-ahead log.
         if watermark.exists() && path.metadata().is_ok_and(|file| file.len() == 0) {
