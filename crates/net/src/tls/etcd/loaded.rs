@@ -114,6 +114,7 @@ impl Loaded {
             ca: server_expiry,
         };
 
+        // With `identifies`, the common name of a client's certificate is its user name.
         let needs_ca = config.crl.is_some() || config.allowed != Allowed::Any || config.identifies;
         let verifier = match config.trusted_ca.as_deref().zip(contents.trusted_ca.as_deref()) {
             Some((path, pem)) => {
