@@ -44,6 +44,7 @@ pub fn run(
         }
 
         let follow = async {
+            // `reporter.open` retries for as long as an outage lasts. Any other error ends the command.
             let source_bucket = reporter.open(async || source.open_read_only().await).await?;
             // A backup that has to be started again gets the retention that it had.
             let retention = Cell::new(retention);
