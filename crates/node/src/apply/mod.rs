@@ -55,6 +55,7 @@ impl AppliedState {
 
         let usual =
             WatchOptions { progress_notify_interval: config.watch_progress_interval, ..WatchOptions::default() };
+        // `limit` returns the usual value, except in simulations that use the small one to provoke overflows.
         let options = WatchOptions {
             watch_backlog_bytes_max: limit(usual.watch_backlog_bytes_max, 2 << 10),
             recent_revisions_max: limit(usual.recent_revisions_max, 4),
@@ -62,6 +63,7 @@ impl AppliedState {
             ..usual
         };
 
+        // `disk_hangs` is set when the engine reports a disk operation that has not finished for seconds.
         let stall = Stall::default();
         let history = Arc::new(StoreHistory::new(store.clone(), readers, stall.disk_hangs.clone()));
         Ok(Self {

@@ -148,7 +148,8 @@ impl Conditions {
             let is_raised = found_at.elapsed() >= kind.grace_period();
 
             if is_raised && !was_raised {
-                // A component logs the details of its own state, and an error should be in the log once.
+                // A check's message is logged only here. Any other condition is derived from a component's state, whose
+                // details the component logs itself.
                 let text = if origin == Origin::Check { occurrence.message.as_str() } else { remedy };
                 tracing::warn!(
                     event = "condition_raised",

@@ -301,11 +301,12 @@ impl Attempt {
     }
 
     /// Establishes the facts of the start. If the bucket cannot be read, there is no view, and the facts come from the
-    /// disk.
+    /// disk. A failure about the bucket or a member becomes a fact. Any other, such as a disk error, is returned.
     async fn gather(&mut self, access: &Access) -> Result<(Option<BucketView>, Assessment), StartFailure> {
         let store = &access.store;
         let (view, registration) = self.read_bucket(access).await;
 
+        // `Dependent` (cannot start without the bucket) is a placeholder until the disk is judged below.
         let mut assessment = Assessment::new(Disk::Dependent);
         let view = match view {
             Ok(view) => {
