@@ -303,6 +303,7 @@ impl Engine {
         let Some(change) = &mut primary.change else { return };
         match change.step {
             Step::Waiting => {
+                // The manifest swap waits until the log up to `target` is durable under the new rule.
                 let waited = now.saturating_sub(change.since);
                 let is_quorum_late = waited >= self.config.settings.quorum_timeout;
                 let needs_upload = change.new.rule().only_object_log() || is_quorum_late;
@@ -310,12 +311,14 @@ impl Engine {
                     change.flushed = true;
                     self.outbox.push(Command::Flush(change.target));
                 }
+                // A stopping node may need the change to give up its vote, and its shutdown has its own time limit.
                 if waited < CHANGE_TIMEOUT || self.lifecycle.is_stopping() {
                     primary.advance_change(&self.log, &self.manifest, &self.config, &mut self.outbox);
                 } else if let Some(mut handler) = self.commit_handler() {
                     handler.cancel_change();
                 }
             }
+            // Retry the manifest read that shows whether the swap took effect.
             Step::ReadAt(at) if now >= at => change.read_outcome(&mut self.outbox),
             _ => {}
         }

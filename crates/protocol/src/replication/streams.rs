@@ -179,6 +179,7 @@ impl HandshakeHandler<'_> {
     /// Responds to a handshake: refuses the replica, directs it to the object log, or streams from the common prefix.
     fn welcome(&mut self, stream: StreamId, hello: Hello) {
         let now = self.now;
+        // The Primary's log takes the place of the object log in this comparison.
         let common = with_object_log(&hello.runs, self.log.runs()).common;
         let cannot_stream = common.next() < self.log.entries_from;
         let far_behind = !cannot_stream && self.is_far_behind(&hello, common);
@@ -187,7 +188,8 @@ impl HandshakeHandler<'_> {
         if rules::has_lost_data(common, receipted) {
             return self.refuse_lost_data(stream, hello.process);
         }
-        // R11: a backup that lacks its stamp should find out now, not in an election, when its vote is needed.
+        // R11: a stamp records a start of the replica's database. Only the replica can tell whether it lacks its newest
+        // stamp, and so is a restored backup. It should find out now, not in an election, when its vote is needed.
         if let Some(stamp) = self.stamps.of(&voter) {
             self.outbox.send(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
         }
@@ -196,6 +198,7 @@ impl HandshakeHandler<'_> {
             self.outbox.push(Command::CloseStream(id));
         }
         self.primary.voter_heard.insert(voter.clone(), now);
+        // A Primary that lacks a quorum waits longer for a voter that is loading the object log.
         self.primary.delegating.loading.take_if(|(loading, _)| *loading == voter);
         if cannot_stream || far_behind {
             if self.primary.manifest.is_voter(&voter) {
