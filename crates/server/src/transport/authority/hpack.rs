@@ -56,6 +56,9 @@ enum Edit {
 
 impl BlockEditor {
     /// Returns the block to send in place of `block`, or None if it needs no change. The result is never longer.
+    ///
+    /// Only invalid `:authority` fields are removed. `h2`'s dynamic table then lacks them, so references to older
+    /// entries are renumbered.
     pub(super) fn edit(&mut self, block: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
         let mut edited: Option<Vec<u8>> = None;
         let mut reader = Reader(block);
@@ -70,6 +73,7 @@ impl BlockEditor {
             let index = reader.integer(prefix_mask)?;
             let after_index = reader.0;
 
+            // The last argument of `literal_field` says whether the client inserts the field into its dynamic table.
             let edit = match first {
                 INDEXED_FIELD.. => self.indexed_field(index),
                 INSERTED_LITERAL.. => self.literal_field(index, &mut reader, true)?,
