@@ -102,6 +102,7 @@ pub fn run(command: CertsCommand) -> anyhow::Result<()> {
     say(&format!("{text}\n"))
 }
 
+/// Writes `ca.crt` and `ca.key`, and returns the text to print. Fails if either file exists.
 fn make_ca(args: CaArgs) -> anyhow::Result<String> {
     let cluster_id = match (args.cluster_id, args.config) {
         (Some(id), _) => id,
@@ -134,6 +135,7 @@ fn make_ca(args: CaArgs) -> anyhow::Result<String> {
     ))
 }
 
+/// Writes a node's certificate and key, and returns the text to print. Fails if either file exists.
 fn make_node(args: NodeArgs) -> anyhow::Result<String> {
     let ca = Ca::open(&args.output.dir)?;
     let node_id = NodeId::new(args.name.as_str())?;

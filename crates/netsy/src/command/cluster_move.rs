@@ -31,6 +31,7 @@ pub struct MoveArgs {
     node: NodeArgs,
 }
 
+/// Claims the target bucket and announces the claim to the cluster. Copies no data.
 pub fn run(args: MoveArgs) -> anyhow::Result<()> {
     // A bucket whose scheme was forgotten must not become a directory on this machine.
     ensure!(
@@ -47,6 +48,7 @@ pub fn run(args: MoveArgs) -> anyhow::Result<()> {
     let claim = Claim::new(&cluster.cluster_id, uid, random_nonce()?, cluster.next_number);
     let url = block_on(check_target(&claim, &target.storage))?;
     ensure!(url.len() <= Destination::URL_BYTES_MAX, "--to has over {} bytes: shorten it", Destination::URL_BYTES_MAX);
+    // Tests the target as `netsy config check --live` does, which writes and removes test objects.
     config_live::run(&target, None)?;
 
     say(&plan(&cluster, &url))?;

@@ -69,6 +69,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     if args.live {
         return config_live::run(&config, Some(&next_start));
     }
+    // Rehearses only the settings, certificates and log files of a start, without contacting the store.
     rehearsal::check(&next_start, Depth::Files)?;
     logs::config_warnings(config.storage.endpoint_warning().as_slice());
     Ok(())

@@ -231,6 +231,7 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
                 }
 
                 if !welcomed && !stop {
+                    // `None` until every node sees a Primary and the voter set is complete.
                     let view = all_serve(&nodes, cluster.voters_max).await;
                     if view.is_some() || started.elapsed() > READY_TIMEOUT {
                         welcome(cluster, &nodes, view.as_ref());
@@ -341,6 +342,7 @@ async fn stop_all(
         }
 
         for node in nodes.iter_mut() {
+            // `exit_status` clears `child` once the node has exited, which ends the outer loop.
             if let Some(status) = node.exit_status()?
                 && !status.success()
             {

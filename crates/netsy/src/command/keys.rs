@@ -259,6 +259,7 @@ fn rewrap(RewrapArgs { wrap: args, force, node }: &RewrapArgs) -> anyhow::Result
         }
 
         ensure!(problems.is_empty(), problems.join("; "));
+        // Makes the nodes read the new wrappings. If that request fails, waits for their next periodic check.
         super::key_reload::await_nodes(&*bucket, node, progress).await
     })
 }

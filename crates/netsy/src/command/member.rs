@@ -61,6 +61,7 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
             // The contacted node may not have learned of the transfer yet.
             let started = Instant::now();
             let response_term = view.term;
+            // `moved` succeeds once `to` is Primary, or any node if `to` is empty.
             let has_learned = |view: &ClusterView| moved(view, &request.to).is_ok() && view.term >= response_term;
             while !has_learned(&view) && started.elapsed() < TRANSFER_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);

@@ -121,6 +121,7 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
         start(&args.node, Action::Cutover(options))?;
     }
 
+    // Polls through errors, and fails only once errors or problems have lasted for `FAULT_TIME_MAX`.
     let view =
         wait_while(&args.node, |view| view.cutover_running || view.fence_may_remain).context(FENCE_MAY_REMAIN)?;
     let why = match view.cutover_failure.as_str() {

@@ -19,6 +19,7 @@ impl RangePages {
     }
 
     /// The first page is returned even if it is empty.
+    /// Pages are not pinned to one revision, so a later page may include later writes.
     pub async fn next(
         &mut self,
         send: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,

@@ -103,7 +103,8 @@ fn uses_crashfs() -> anyhow::Result<bool> {
     Ok(asked)
 }
 
-/// Runs a node. Returns once it has stopped gracefully; anything else is an error.
+/// Runs a node. Returns `Ok` once it has stopped gracefully.
+/// If `command.stop_always_succeeds()`, a stop during startup or with an incomplete drain also returns `Ok`.
 pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Started) + Sync)) -> anyhow::Result<()> {
     // The database holds all keys and values, so every file created from here on, including SQLite's, is private.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);

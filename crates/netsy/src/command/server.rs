@@ -168,6 +168,7 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
     let tls = args.tls.load(insecure, cluster_id, node_id)?;
 
     let scheme = if insecure { "http" } else { "https" };
+    // With `insecure`, `address` refuses all but loopback addresses, and reads `:PORT` as 127.0.0.1.
     let bind = |what, text, scheme| address(what, without_scheme(what, text, scheme)?, insecure);
     let client_urls =
         advertised("--advertise-client (NETSY_ADVERTISE_CLIENT)", args.advertise_client.as_deref(), scheme);
@@ -222,6 +223,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let options = Options { auth: args.auth.options()?, ..Options::default() };
 
     let configured_storage = loaded.config.storage.clone();
+    // Switches to `loaded.previous_storage`, with a warning, if the cluster already has its data there.
     super::config::keep_existing_location(&mut loaded)?;
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let feature_level_max = FeatureLevel(args.feature_level_max);

@@ -94,6 +94,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
         let timeline = source.open_timeline(progress).await?;
         timeline.require_known_end()?;
         let target = open_target(&source, &target, args.retention).await?;
+        // `Share` rereads the backup's suspect objects and the next share of the others. `Contents` rereads all.
         let verification = if args.read_all { Verification::Contents } else { Verification::Share };
         let backed_up = netsy_backup::backup(&timeline, target.clone(), args.retention, verification).await?;
         progress::warn_of_damage(&timeline);
@@ -153,6 +154,7 @@ fn check_freshness(args: &BackupArgs, source: &Timeline, freshness: Freshness) -
             return Ok(());
         }
         Freshness::CompleteUntil(time) if is_stale(time) => {
+            // Unless the source `is_renewed`, an old time may only mean that its cluster is idle.
             let behind = freshness::behind(source, time);
             ensure!(
                 tolerance.of_behind || !source.is_renewed(),

@@ -124,6 +124,7 @@ impl Reporter<'_> {
                 }
             }
             Followed::Synced { as_of, revision, complete_until, is_unused } => {
+                // This also updates `self.is_stale`.
                 self.warn_once_if_stale(complete_until);
 
                 // Keeping up with a stale bucket protects nothing, so the lag grows and its alert fires.

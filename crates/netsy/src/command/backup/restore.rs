@@ -127,6 +127,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             is_command_known: false,
             wrapping_keys: target.keys.usable_names().await?,
         };
+        // Fails unless the prefix is empty or holds only an unfinished restore.
         let empty_prefix = Target::open(bucket).await?;
 
         let source = origin.open(&args.from, &node, &flags, progress).await?;

@@ -112,6 +112,7 @@ pub async fn await_uploads(source: &RestoreSource, node: &NodeArgs, progress: &P
     progress.begin("asking the cluster for its last write");
     let committed = match ask_any_node(timeline, node).await {
         Ok(committed) => committed,
+        // The cluster has stopped gracefully, and the bucket has every entry that a voter had then.
         Err(_) if timeline.is_complete_until_stop().await? => return Ok(Currency::Copy),
         Err(error) => return unconfirmed(format!("no node confirms its last write ({:#})", without_advice(error))),
     };

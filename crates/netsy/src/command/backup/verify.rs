@@ -28,6 +28,7 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         Ok((netsy_backup::verify(&timeline).await?, timeline))
     });
     let (verified, timeline) = match replayed {
+        // An encrypted bucket can still pass, on its checksums alone. Any other bucket fails with `error`.
         Err(error) if location.keys.is_empty() && is_refusal(&error) => return verify_without_keys(&location, error),
         replayed => replayed?,
     };

@@ -58,6 +58,7 @@ pub fn settings(
     } else {
         next.data_dir = None;
     }
+    // Checks the `--initial-*` flags, unless the data directory may hold netsy's or etcd's data.
     check_first_start(&member)?;
 
     if cluster.uses_local_store {
@@ -79,6 +80,7 @@ fn check_first_start(member: &Member) -> anyhow::Result<()> {
     runtime.block_on(guards::check_initial_cluster(member))
 }
 
+/// Each setting's value once etcd's flags are applied, and where that value comes from.
 fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Result<Vec<Effective>> {
     let file = match &sources.cluster_file {
         Some(path) => {

@@ -54,6 +54,7 @@ impl Cluster {
         if uses_local_store {
             fill(&mut settings, json!({ "storage": local_location(member)? }));
         }
+        // `fill` sets only what is unset, so configured values win.
         fill(&mut settings, defaults(flags, member));
 
         let mut loaded = sources.load(&settings)?;
@@ -171,6 +172,7 @@ impl Cluster {
             Err(_) => retention = duration(text)?,
         }
 
+        // A zero interval disables periodic compaction, so revision mode turns it off.
         self.config.compaction_retention = retention;
         self.config.compaction_interval = retention.min(COMPACTION_INTERVAL_MAX);
         Ok(())

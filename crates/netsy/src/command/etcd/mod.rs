@@ -72,6 +72,7 @@ pub fn run(arguments: &[OsString], cli: &clap::Command) -> anyhow::Result<()> {
 
     let certificates = Certificates::load(&settings, &Certificates::default())?;
     let mut prepared = netsy_node::prepare(next_start::of(&settings, &certificates))?;
+    // Generates the missing self-signed certificates, now that `prepare` has accepted the start.
     let certificates = certificates.complete(&settings)?;
     prepared.set_certificates(next_start::as_files(&certificates.clients), next_start::as_files(&certificates.peers));
 

@@ -103,6 +103,7 @@ impl Mode for EtcdMode {
 
         let mut settings = self.settings(launch, member, has_data, imported.is_some())?;
         if imported.is_none() {
+            // Fails if this database is already running, or if there is none and the cluster uses another store.
             netsy_node::ask_members(&settings, buckets, false).await.map_err(StartFailure::into_error)?;
         }
 
@@ -110,6 +111,7 @@ impl Mode for EtcdMode {
         let (listeners, tls) = PeerTls::by_url(launch.listen_for_peers()?, peer_tls.cloned())?;
         let tls = if cluster.config.encryption.is_empty() { tls } else { tls.without_downgrade() };
         let peers = PeerEndpoint { listeners, tls: Some(tls) };
+        // The fence keeps etcd from starting on this data directory.
         // Last, so that a start that is refused leaves the directory to etcd.
         crate::import::raise_fence(launch.prepared.data_dir())?;
 

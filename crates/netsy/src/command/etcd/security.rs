@@ -104,6 +104,7 @@ impl TlsPlan {
         Ok(plan)
     }
 
+    /// `None` if this side has neither a TLS URL nor a TLS flag. A self-signed certificate is not generated yet.
     fn new(
         names: &Names,
         flags: &Flags,

@@ -51,6 +51,7 @@ pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
             timeline.allow_stale();
         }
         let points = [args.first, args.second];
+        // Refuses only `latest`, and only in a bucket that its cluster has left, unless stale states are allowed.
         points.iter().try_for_each(|point| timeline.require_current(*point))?;
 
         let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;

@@ -61,6 +61,7 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
     );
 
     let source = args.source.find()?;
+    // A closed pipe, as after `head`, counts as success.
     output::unless_closed(progress::run(async |progress| {
         let timeline = source.open(progress).await?;
         let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;

@@ -45,6 +45,7 @@ pub async fn print(
     let (objects, hidden): (Vec<&Value>, Vec<&Value>) = declarations.objects().into_iter().partition(is_shown);
     progress::clear();
     for object in &objects {
+        // A CRD with `spec.preserveUnknownFields` fails the command before the list is printed.
         warn(check_applicable(&name_of(object), object)?);
     }
     terminal::say_verbatim(&format.list(&objects))?;

@@ -68,6 +68,7 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
     let time = match time_of_day {
         Some(time) => {
             let zone = if in_utc.is_some() { TimeZone::UTC } else { zone()? };
+            // Without a day, this is the latest occurrence of that time, which may be yesterday's.
             recent(time, days_ago, now, &zone).map_err(TimeError::OutOfRange)
         }
         None if clock.is_empty() => Err(TimeError::NoTimeOfDay),

@@ -96,6 +96,7 @@ impl Commands {
             flags.push(format!("-- {}", names.join(" ")));
         }
         let start = format!("revert --to={to} --changed-in={ranges}");
+        // Only builds the command line. `None` if the first scope has a zero byte, which no argument can hold.
         self.command(&start, subject.named_scopes().first()?, flags.join(" "))
     }
 

@@ -128,6 +128,8 @@ impl History {
         Ok(json!({ "rows": rows, "has_more": found.next().is_some() }))
     }
 
+    /// One page of the keys and prefixes directly below `prefix`, largest first.
+    /// `absent` counts the keys that exist only at other revisions.
     pub fn tree(&self, query: &Query) -> anyhow::Result<Value> {
         let prefix = query.bytes("prefix");
         let offset = query.offset()?;

@@ -28,6 +28,7 @@ pub struct Indexed {
 
 impl Window {
     pub async fn read(self, timeline: &Timeline, everything: &Subject, since: Option<Point>) -> Result<Indexed> {
+        // Newest first. Every window reaches to the end of the history, so an older start gives a longer window.
         let starts = timeline.windows(None).await?;
         let read = async |start: Revision| -> Result<Indexed> {
             let index = Index::read(timeline, everything, Point::Revision(start)).await?;
@@ -48,6 +49,7 @@ impl Window {
         let mut start = next_older_start(Revision(i64::MAX));
         loop {
             let indexed = read(start).await?;
+            // `is_enough` requires a minimum size, and then the start of the latest deletion or a maximum size.
             if !indexed.has_older || is_enough(&indexed.index, everything) {
                 return Ok(indexed);
             }

@@ -47,6 +47,7 @@ impl CurrentState for LiveCluster<'_> {
     }
 }
 
+/// A break from `visit` ends only the current scope. Returns the header of the last response.
 async fn each_key(
     node: &Connected,
     selection: &Selection,

@@ -68,6 +68,7 @@ impl Recovery {
             logs::on_stderr(&format!("not recovered: {}: {fault}", text(key)));
         }
 
+        // This also writes: it recreates workloads that a namespace left without Pods, and deletes blocking Pods.
         let Rollout { renewed, deleted_pods, shortfalls } = progress::run(async |progress| {
             Ok(prepared.await_workloads(&undo.connect().await?, &self.workloads, revived, progress).await?)
         })

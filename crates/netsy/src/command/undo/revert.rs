@@ -70,6 +70,7 @@ fn plan_and_write(args: &RevertArgs, run: &mut Run<'_>) -> anyhow::Result<()> {
         let has_created = prepared.plan.steps.iter().any(|step| step.action() == Action::Create);
         let has_revived = run.record_revivals(&prepared, &written)?;
         let may_be_deleted_again = has_revived || (has_created && !run.revived_containers().is_empty());
+        // The controller of a revived container may still be deleting its contents, so wait and plan again.
         if may_be_deleted_again {
             announce_next_plan()?;
             await_sweep(run);
@@ -142,6 +143,7 @@ fn check_keys(
 
     let unwritten = problems.iter().filter(|problem| prepared.plan.step_for(problem.key).is_some()).count();
     say(&format!("Reverted {}.\n", count(prepared.plan.steps.len() - unwritten, "key")))?;
+    // A controller recreates a derived object, so its problem counts only if the operator named the key.
     problems.retain(|problem| !problem.is_derived || subject.selection.names(problem.key));
     for problem in &problems {
         logs::on_stderr(&format!("not reverted: {}: {}", text(problem.key), problem.reason));
@@ -207,6 +209,7 @@ async fn plan(
     let request = Revert { subject, only: changed.as_ref() };
     let planned = plan_revert(request, earlier, &past, &LiveCluster { args: &args.undo, progress }).await?;
     let Planned { plan, review, .. } = &planned;
+    // Fails if the bucket is too stale for `to`, or has another history without --allow-other-cluster.
     args.undo.check_source(timeline, plan, Some(to)).await?;
 
     // A mistyped exclusion would revert the keys that it was meant to protect, and an unknown key may be the rest of an

@@ -47,6 +47,7 @@ impl Planning<'_> {
     /// `target` to the deletion that it has found, so that a newer one cannot take its place.
     pub async fn propose(&self, target: &mut UndeleteTarget) -> anyhow::Result<Proposal> {
         let reader = &self.reader();
+        // In a dry run, `time_to_wait` only warns. Otherwise it fails if the deleting goes on for too long.
         let mut calm = Calm::new(reader);
         loop {
             let is_current = reader.await_upload(&self.args.connect().await?, *target).await?;
