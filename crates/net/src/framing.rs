@@ -69,6 +69,7 @@ impl Framing {
     /// Returns the next complete message, or buffers the remaining input and returns `None`.
     ///
     /// `hold` is called with the size of each part before it is buffered, and can reject it.
+    /// Fails as soon as a prefix has an invalid flag or declares a length above the limit.
     pub fn take<E: From<BadPrefix>>(
         &mut self,
         mut hold: impl FnMut(usize) -> Result<(), E>,

@@ -174,6 +174,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
         Ok(Command::Dev(args)) => command::dev::start_log(args)?,
         Ok(Command::Server(args)) => logs::start(&args.logs)?,
         Err(help) if !help.use_stderr() => help.exit(),
+        // `Put` writes nothing: it fails with the advice to use etcdctl.
         Err(_) if is_for_etcdctl => return Ok(Command::Put { arguments: vec![] }),
         _ => {}
     }

@@ -86,10 +86,12 @@ impl Drop for Urgent {
 /// # Errors
 /// Fails, without starting the work, if no thread can be spawned.
 pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    // Throttling is off in a simulation, and in a process that serves no requests.
     if URGENT.load(Ordering::Relaxed) > 0 || !is_throttled() {
         return Ok(work());
     }
 
+    // Blocks until a slot is free. With several processors, there is one slot fewer than processors.
     let _slot = (!activity::is_idle()).then(|| SLOTS.take());
     // The work may have become urgent while it waited for a slot.
     let lowers_priority = !STARVATION.lock().is_starved() && URGENT.load(Ordering::Relaxed) == 0;

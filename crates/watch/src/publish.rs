@@ -21,6 +21,7 @@ impl State {
             return;
         }
 
+        // After a gap, the watchers that want the missing revisions become unsynced, and get them from replay.
         if revision != self.published.next() {
             self.skip_to(Revision(revision.0 - 1), wakers);
         }

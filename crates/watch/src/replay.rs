@@ -137,6 +137,8 @@ impl Shared {
     }
 
     /// Reads history and matches it against the targets. Runs without the hub's lock.
+    /// `targets[0]` has the lowest `next`. A batch from the database is empty unless the history `is_whole`, which is
+    /// false while a snapshot has replaced the database but is not applied yet.
     fn read_batch(&self, targets: &[Target], source: Source) -> Result<Batch, HistoryError> {
         let from = targets[0].next;
         let empty_batch =
@@ -254,6 +256,7 @@ impl Shared {
     }
 
     /// Takes the hub's lock, queues the events that were found, and advances each target.
+    /// Returns `Lagging` if no target was reached or canceled, as when the database lacks their revisions so far.
     fn deliver(&self, targets: &[Target], mut batch: Batch) -> Round {
         let mut wakers: Vec<Waker> = Vec::new();
         let mut state = self.state.lock();
@@ -298,6 +301,7 @@ impl Shared {
 
         // Only now is it known which queues are full. The watchers of a stream then all wait or all park, and share the next batch.
         for at in served {
+            // Syncs the watcher if the recent events close its gap and fit in its queue. Otherwise it waits or parks.
             catch_up.advance(&mut state, at, batch.through.next(), &mut wakers);
         }
 

@@ -77,6 +77,7 @@ impl Shared {
                 Ok(values) => Ok(values.by_ref().take(count).collect()),
                 Err(error) => Err(error.clone()),
             };
+            // Passes the values, or the error, to the streams that wait for these events.
             events.resolve(values);
         }
 

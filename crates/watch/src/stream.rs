@@ -233,6 +233,8 @@ impl WatchStream {
         taken.poll
     }
 
+    /// Moves items to `into` until they reach `bytes_max`, or an event's values are evicted. The caller must have the
+    /// values of `to_resolve` read, and notify the hub if `unpark` is set.
     fn take(&self, cx: &mut Context<'_>, into: &mut VecDeque<WatchItem>, bytes_max: usize) -> Taken {
         let mut queue = self.queue.queue.lock();
         let mut taken = Taken { poll: Poll::Pending, unpark: false, to_resolve: Vec::new() };

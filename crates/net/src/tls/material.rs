@@ -106,6 +106,7 @@ impl Material {
         let provider = provider();
         let authorities = Authorities::parse(&files.ca_cert, &contents.ca_cert)?;
         let mut ca_ends = vec![(files.ca_cert.clone(), authorities.earliest_expiry())];
+        // `plain_ca` admits clients whose certificates have no netsy identity. It does not apply to the peer port.
         let mut plain_verifier = None;
         if let Some((path, pem)) = owner.plain_ca.as_deref().zip(contents.plain_ca.as_deref()) {
             let trusted = certificates(path, pem)?;
@@ -121,6 +122,7 @@ impl Material {
             client: earliest_expiry(&files.client_cert, &client_chain)?,
             ca: ca_ends.iter().map(|(_, end)| *end).min().unwrap_or(i64::MAX),
         };
+        // Both certificates must name this node, and pass the verification that its peers will apply.
         let own_certificates = OwnCheck { authorities: &authorities, provider: &provider, owner };
         own_certificates.check(&files.server_cert, &server_chain, Use::Server)?;
         own_certificates.check(&files.client_cert, &client_chain, Use::Client)?;

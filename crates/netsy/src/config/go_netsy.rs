@@ -26,6 +26,7 @@ const DURATIONS: [&str; 3] = ["heartbeat_interval", "elector.deregistration_time
 /// A smaller number was probably meant as seconds or milliseconds, and is rejected for its missing unit.
 const NANOSECONDS_MIN: u64 = 100_000_000;
 
+/// Rewrites Go Netsy's settings in a cluster file into netsy's, and removes those that have no effect.
 pub fn translate(root: &mut Value, warnings: &mut Vec<String>) {
     for (key, hint) in WITHOUT_EFFECT {
         if let Some((section, name)) = key.split_once('.')

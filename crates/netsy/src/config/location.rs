@@ -15,6 +15,7 @@ const REMEDY: &str = "write the location that holds the data as nested keys insi
                           (rename a directory whose name starts or ends with whitespace)";
 
 /// The location the first release used for this file, if it was usable and differs from `configured`.
+/// That release ignored dotted keys and did not trim `storage.path`, so `unexpanded` is the file as written.
 pub fn previous(unexpanded: &Value, configured: &BucketConfig) -> Option<BucketConfig> {
     let section = &unexpanded["storage"];
     let text = |key: &str| section[key].as_str().map(str::to_owned);

@@ -32,6 +32,8 @@ pub struct Merged {
 }
 
 impl Sources {
+    /// Combines the cluster file with `NETSY_STORAGE_URL`. With `Overlap::FileWins`, the URL is ignored if the file
+    /// names a bucket or a path.
     pub fn merge(&self, overlap: Overlap, warnings: &mut Vec<String>) -> anyhow::Result<Merged> {
         let mut settings = match &self.cluster_file {
             Some(path) => {

@@ -64,6 +64,7 @@ pub fn read(r: &mut Reader<'_>) -> BucketConfig {
         ),
         _ => (Provider::S3, &["path"]),
     };
+    // After `ignore`, the reads below find the key unset.
     for key in inapplicable_keys.iter().map(|key| format!("storage.{key}")) {
         if r.ignore(&key) {
             r.warnings.push(format!("{key} has no effect with storage.provider {name:?}: remove it"));

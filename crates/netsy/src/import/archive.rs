@@ -36,6 +36,7 @@ pub async fn begin(
 }
 
 /// Copies and deletes the other objects, if the lock names an archive.
+/// Each `hold::point` only lets a test pause the move, and has nothing to do with the lock.
 pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> Result<()> {
     let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
 

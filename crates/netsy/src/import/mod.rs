@@ -151,6 +151,7 @@ impl Import<'_> {
         }
     }
 
+    /// Imports etcd's data or waits for another member to import it, and then records that this member has joined.
     async fn start_from(
         &self,
         directory: &EtcdDirectory,
@@ -188,6 +189,7 @@ impl Import<'_> {
         self.host.peer_urls(&founders).map_err(ImportError::Host)?;
 
         let report = reports.join(record.id).await?;
+        // This quarantines the local database only if it does not belong to the imported cluster.
         if has_data {
             marker::retire_database(data_dir, &record)?;
         }
@@ -213,6 +215,8 @@ impl Import<'_> {
 
             let choice = reports.choose(&directory.voters).await?;
             let wants_lock = matches!(choice, Choice::Own(_));
+            // `poll` also takes the lock, if it is wanted and available. `hold` renews it during the import, and
+            // releases it.
             match (contender.poll(wants_lock).await?, choice) {
                 (Turn::Mine(lock), Choice::Own(sources)) => {
                     self.host.working();
@@ -278,6 +282,7 @@ impl Import<'_> {
             }
         }
 
+        // The fence keeps etcd out of a data directory that netsy already uses.
         if !may_import && fence::is_raised(self.data_dir) {
             return Err(ImportError::Replaced { data_dir: self.data_dir.into(), store });
         }

@@ -29,6 +29,7 @@ pub unsafe fn normalize_environment(
 
     for (name, value) in variables().filter(|(name, _)| PREFIXES.iter().any(|prefix| name.starts_with(prefix))) {
         let is_read = read_by_command.contains(name.as_str());
+        // `normalize` fails on control characters. It leaves secrets as they are, and paths that already hold data.
         let normalized = if is_read { normalize(&name, &value, warnings)? } else { trim(&value) };
         if normalized.is_empty() {
             if is_read && name == "NETSY_DATA_DIR" {
@@ -69,6 +70,7 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
     }
 
     let configures_node = matches!(command.get_name(), "server" | "dev" | "check");
+    // A service link is a variable that Kubernetes sets in every pod, like `NETSY_SERVICE_HOST`.
     if !configures_node || name.starts_with(netsy_objects::TARGET_PREFIX) || is_service_link(name, value) {
         return None;
     }

@@ -40,6 +40,8 @@ impl StartStatus {
     }
 }
 
+/// Binds the ports, opens the node and starts it. `wait_for_bucket` retries through a bucket outage without a time
+/// limit.
 pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> anyhow::Result<(Node, Sockets)> {
     // Bind before the node joins the cluster, so that a port conflict fails without side effects.
     let sockets = Sockets::listen(&launch.endpoints)?;
@@ -73,6 +75,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
         }
     };
 
+    // A node that is not registered starts from its disk alone.
     if opened.is_registered() {
         record_bucket(launch.prepared.data_dir(), &buckets.data.describe());
     } else {

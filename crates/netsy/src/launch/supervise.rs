@@ -76,6 +76,7 @@ async fn run_once(
         () = announce => unreachable!("it never returns"),
         () = stop => true,
         () = mode.supervise(&node) => true,
+        // Resolves when the node has ended, or its database is damaged.
         () = node.needs_closing() => false,
     };
     // No client got a response and no other node can take over, so it is as if the node had not started. A Primary may have

@@ -82,6 +82,8 @@ impl JsonPieces {
         }
     }
 
+    /// Converts the next protobuf field to JSON. A nested message or a bytes value is only opened here, and its content
+    /// is written later.
     async fn write_field(&mut self, message: MessageDescriptor) -> Result<(), Status> {
         let key = self.input.varint().await?;
         let wire_type = WireType::try_from(key & 7).map_err(malformed)?;

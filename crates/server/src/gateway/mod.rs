@@ -76,6 +76,7 @@ pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Conte
         Ok(Route::Call(rpc, transcoder)) => {
             let responses = call(site, exchange, rpc, transcoder.clone());
             let json = responses.and_then(move |response| transcoder.clone().response(response));
+            // The first response decides the HTTP status. A later error becomes the last line of the stream.
             Ok(respond(rpc, json.boxed()).await)
         }
         Err(refusal) => Err(refusal),

@@ -63,6 +63,7 @@ impl JsonRequests {
         Poll::Ready(Ok(()))
     }
 
+    /// The next request, in protobuf. If the call needs a request, a body without one counts as an empty request.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             if let Some(json) = self.splitter.next()? {
@@ -79,6 +80,8 @@ impl JsonRequests {
                 });
             }
 
+            // Partial requests share the node's memory budget, so another connection can evict this request while it
+            // waits.
             let Poll::Ready(next) = self.body.poll_next_unpin(cx) else { return self.held.poll_evicted(cx).map(Err) };
             match next {
                 Some(data) => {

@@ -95,6 +95,7 @@ pub(crate) fn unary<S: CallSite>(
                 span.set("netsy.request_bytes", bytes.len() as i64);
             }
 
+            // Checks the `client-api-version` header and counts the request. It does not authenticate or throttle.
             site.admit(rpc.flow(), &headers)?;
             // Over a slow link, receiving a plan could take all of the server's timeout.
             let started = if rpc == Rpc::WritePlan { Instant::now() } else { started };
@@ -127,6 +128,7 @@ pub(crate) fn unary<S: CallSite>(
 
 /// Runs a streaming call to completion. Admission depends only on its headers. A bidirectional stream sends its
 /// response headers immediately, as some clients wait for them before they send a request.
+/// `admit` checks the `client-api-version` header, and does not authenticate or throttle.
 pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
     site: Arc<S>,
     call: Call,

@@ -16,6 +16,8 @@ use netsy_service::rpc::{Flow, Rpc};
 use std::sync::Arc;
 
 /// Starts a call for which [`is_grpc`] holds.
+/// Both kinds of [`Work`] run in the connection's task: `Here` is polled at once, and `Queued` with the other waiting
+/// calls.
 pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
     // In the order in which grpc-go checks.
     let timeout = match timeout_of(&incoming.head.headers) {

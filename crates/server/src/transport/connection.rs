@@ -110,6 +110,7 @@ where
     R: Routes,
 {
     wire.log_refusals(client.addr);
+    // A stalled node cannot apply entries. The delay makes a gRPC client retry its refused calls on another node.
     if routes.is_stalled() {
         sleep(STALLED_HANDSHAKE_DELAY).await;
     }
@@ -229,6 +230,8 @@ struct Driver<S, R> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
+    /// Accepts and runs calls, and writes their responses. `check_eviction` fails the connection if the client has
+    /// stopped reading and response memory is exhausted.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let has_yielded = std::mem::take(&mut self.yielded);
 
@@ -276,6 +279,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
         }
     }
 
+    /// Starts the calls that have arrived. While the node cannot apply entries, `refuse_and_drain` resets the stream
+    /// and sends a GOAWAY, so that gRPC retries the call on another connection.
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> io::Result<Progress> {
         let mut progress = Progress::Idle;
         loop {

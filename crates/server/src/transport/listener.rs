@@ -89,6 +89,8 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
                 };
 
                 match accepted {
+                    // At the cap, `admit` evicts the oldest evictable connection, or refuses the new one if there is
+                    // none.
                     Ok(connection) => this.clone().admit(&mut tasks, &admission, connection),
                     Err(error) if is_per_connection(&error) => {
                         debug!(%error, "a connection closed before it was accepted")
@@ -183,6 +185,8 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         }
     }
 
+    /// Completes the handshake, and serves HTTP/2 or HTTP/1. A full listener may evict the connection for a new one
+    /// until the handshake is done, or at any time if `always_evictable` is set.
     async fn serve(
         &self,
         connection: Connection,

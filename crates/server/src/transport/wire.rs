@@ -211,11 +211,13 @@ fn wrote(traffic: &Traffic, bytes: usize) {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
+    /// For HTTP/2, the bytes pass through a filter that removes invalid `:authority` fields.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
         if inner.is_http1 {
             return inner.poll_read_unfiltered(cx, buf);
         }
+        // An earlier read in this turn found nothing, and has registered the waker.
         if inner.read_would_block {
             return Poll::Pending;
         }

@@ -106,6 +106,7 @@ impl Protocols {
         for name in suites {
             match IMPLEMENTED.iter().find(|(known, _)| known == name) {
                 Some((_, suite)) => listed.push(*suite),
+                // etcd accepts these suites, but rustls omits them as weak, so they are never negotiated.
                 None if OMITTED.contains(&name.as_str()) => omitted.push(name.clone()),
                 None => return Err(ProtocolsError::UnknownSuite(name.clone())),
             }

@@ -46,6 +46,8 @@ impl Verifier {
         trust.verify(leaf, intermediates, Use::Server, UnixTime::now()).is_ok()
     }
 
+    /// Checks the chain, revocation and the allowed names. Without `trust` this fails, but `verify_server_cert` then
+    /// skips it and accepts any server.
     fn verify(
         &self,
         leaf: &CertificateDer<'_>,

@@ -28,6 +28,8 @@ pub(super) struct LongMessage {
 }
 
 impl Outgoing {
+    /// Converts a response to JSON. A message of several pieces is converted twice: here to measure it for the frame
+    /// header, and again while it is sent.
     pub(super) async fn of(
         body: Body,
         rpc: Rpc,

@@ -44,6 +44,7 @@ pub(super) fn accept(
     let Exchange { mut head, shared, .. } = exchange;
     let cookie_token = items(&head.headers, header::COOKIE, ';').find_map(|cookie| cookie.strip_prefix("token="));
     let has_credentials = cookie_token.is_some() || shared.connection.certificate.is_some();
+    // Checks only the origin. If the request has credentials, a CORS setting of `*` does not allow it.
     site.gateway.admit_websocket(&head, has_credentials)?;
 
     let mut headers = HeaderMap::from_iter([

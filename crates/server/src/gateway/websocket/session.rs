@@ -34,6 +34,7 @@ pub(super) async fn serve(
     let (request_sender, request_receiver) = mpsc::channel(1);
     let request_transcoder = transcoder.clone();
     let start = async move {
+        // Unless the call is bidirectional, this waits for the first message, which is its only request.
         let body = request_body(rpc, request_receiver, &shared).await?;
         let exchange = Exchange { head, body, disconnected: future::pending().boxed(), shared };
         Ok(call(site, exchange, rpc, request_transcoder))

@@ -108,6 +108,8 @@ struct FrameFilter {
 
 impl FrameFilter {
     /// Consumes all of `bytes` except a trailing incomplete frame header or header block.
+    /// Removes invalid `:authority` fields in place, and moves the output to the start of `bytes`. After a malformed
+    /// block, the rest of the connection passes unchanged.
     fn filter(&mut self, bytes: &mut [u8]) -> Progress {
         let mut progress = Progress::default();
         while let Some(editor) = &mut self.editor {
@@ -169,6 +171,8 @@ fn filter_block(editor: &mut BlockEditor, bytes: &mut [u8]) -> Result<Progress, 
     Ok(Progress { consumed, produced })
 }
 
+/// Finds the frames of the header block at the start of `bytes`. A block with more frames than `frames` holds is
+/// malformed.
 fn locate_frames<'a>(bytes: &[u8], frames: &'a mut [BlockFrame]) -> Result<&'a [BlockFrame], BlockError> {
     let mut start = 0;
     for index in 0..frames.len() {
