@@ -175,6 +175,7 @@ pub(crate) async fn may_resume(
     }
 
     if !on_a_copy.is_empty() {
+        // This fails only if most of the cluster's nodes use another bucket URL.
         warn_or_fail_on_copy(registry, &on_a_copy, nodes.len())?;
         tokio::time::sleep(ATTEMPT_INTERVAL).await;
         return Ok(false);

@@ -79,12 +79,14 @@ impl Node {
             return Err(MemberError::TooManyLearners);
         }
 
+        // Another member is healthy once it has been connected for `HEALTHY_AFTER`.
         let VotingCount { voting, healthy } = self.count_voting(&draft.members, None);
         let would_lack_majority = voting > 1 && healthy * 2 <= voting + 1;
         if strict && would_lack_majority {
             return Err(MemberError::Unhealthy);
         }
         if !learner && voting == 1 {
+            // This raises a `copies_min` below 2 before the member is added.
             self.require_second_copy().await?;
         }
 
@@ -127,6 +129,7 @@ impl Node {
         }
 
         if self.count_voting(&draft.members, None).voting == 1 {
+            // This raises a `copies_min` below 2 before the promotion.
             self.require_second_copy().await?;
         }
 
@@ -135,6 +138,7 @@ impl Node {
         self.log_change("promoted", node_id);
         node.metrics.etcd.promotions.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
 
+        // The promotion is committed, so it succeeds even if the member has no vote yet after the timeout.
         wait_until(VOTERS_TIMEOUT, || self.has_vote(node_id)).await;
         Ok(())
     }

@@ -153,6 +153,7 @@ impl Join {
         let by_url = added.or_else(|| member_at(&members, &self.peer_urls));
         // The name may be reused from a member that is gone, as after the loss of every machine.
         let Some(member) = by_url.or_else(|| members.iter().find(|member| self.has_name(member))) else {
+            // This fails if a removed member had this name or node ID.
             let by_flags = self.unless_removed(registrations)?;
             let has_members = members.iter().any(|member| member.membership().is_some() || !member.stopped);
             let needs_member_add = self.existing || (!is_founder && has_members);
@@ -172,6 +173,7 @@ impl Join {
             self.reserve_initial_cluster(buckets, &store, &members).await?;
         } else {
             if member.incarnation == UNSTARTED {
+                // The probe finds out how the store takes conditional writes, which the rename needs.
                 probe_conditions(&*buckets.data).await?;
                 store.amend(&member.node_id, |member| self.rename(member)).await?;
             }

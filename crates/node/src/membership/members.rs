@@ -93,6 +93,8 @@ impl Node {
         is_among_voters(self.components.registry.manifest().as_deref(), node_id)
     }
 
+    /// The entries of MemberList, sorted by member ID. Lost and removed members are omitted, and a node that has left
+    /// is listed only while it has a vote. If no member is listed, the result has only this node.
     pub(crate) fn members_of(&self, members: &Members) -> Vec<MemberInfo> {
         let node = &self.components;
         let manifest = node.registry.manifest();

@@ -119,6 +119,7 @@ impl Node {
         let node = &self.components;
         let manifest = status.manifest.clone();
         let voters = manifest.as_ref().map(|manifest| manifest.voters.clone()).unwrap_or_default();
+        // Every election needs the `kept` database until a Primary has served, as after a recovery.
         let kept = manifest.as_ref().and_then(|manifest| manifest.kept.clone());
         let connected = node.peers.connected();
 
@@ -192,6 +193,7 @@ impl Node {
         }
         let began = Instant::now();
         loop {
+            // `operate` polls until another node is the Primary or the engine rejects the request.
             let transfer =
                 self.components.driver.operate(OperatorRequest::MovePrimary(to.clone()), || self.other_primary());
             let why = match transfer.await {

@@ -75,6 +75,8 @@ impl Node {
             });
         }
 
+        // These fail if the cluster has a Primary, or if a `lost` node takes no part in elections or its voting
+        // database still responds.
         check(node, &manifest, &lost)?;
         check_silent(node, &manifest, &lost).await?;
 

@@ -32,6 +32,7 @@ impl Node {
             return Err(MemberError::LastMember);
         }
 
+        // The counts exclude the member to be removed.
         let VotingCount { voting, healthy } = self.count_voting(&draft.members, Some(node_id));
         let is_running = is_self || self.is_connected(node_id);
         let would_lack_majority = healthy * 2 <= voting;
@@ -40,6 +41,7 @@ impl Node {
         }
 
         // If the call fails or is cancelled, the member stays listed and regains its vote.
+        // `must_take_vote` is false only in a mutant.
         let _withheld = must_take_vote().then(|| node.driver.withhold_vote(node_id));
         if must_take_vote() && !member.learner {
             self.take_vote(node_id, &draft.members).await?;

@@ -93,6 +93,7 @@ impl Refiller {
         let mut repaired = Ok(());
         let previous_mismatch = std::mem::replace(reported, mismatch.clone());
         if let Some(mismatch) = &mismatch {
+            // This also halts the node if a restored cluster has replaced its own.
             self.stop_using_bucket(mismatch, previous_mismatch.as_ref());
             let is_refilled = self.resolve(mismatch, &bucket, &fetched).await?;
             if !is_refilled {
@@ -290,6 +291,7 @@ impl Refiller {
         // This node may have been deposed while it waited.
         let Some(leading) = driver.manifest_for_refill(term) else { return Ok(false) };
         if let Some(object_ahead) = remains.ahead {
+            // The Primary steps down.
             driver.bucket_is_ahead(term, &object_ahead);
             return Ok(false);
         }
@@ -306,6 +308,7 @@ impl Refiller {
         }
         bucket.bind(uid);
         let Some(newest) = bucket.newest() else { return Ok(false) };
+        // There is no successor if that manifest shows that this Primary has been deposed.
         let Some(mut manifest) = successor(newest, leading)? else { return Ok(false) };
         if let Some(destination) = moved_here {
             manifest.set_moved_here(destination);

@@ -122,6 +122,8 @@ impl Node {
         Some((of.clone(), health))
     }
 
+    /// This node's health report, with refreshed conditions and the age of the last rehearsal of this `depth`. Also
+    /// requests the next rehearsal, which should test the bucket if `depth` includes it.
     fn own_health(&self, depth: Depth) -> NodeHealth {
         let node = &*self.components;
 

@@ -107,6 +107,8 @@ fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool, responding: Re
 }
 
 impl Node {
+    /// Finds the healthy voters, and how many voters the cluster needs to elect a Primary and commit writes. That
+    /// number is `None` if the cluster does not serve now, or if no number suffices.
     /// `progress` is that of the cluster's nodes, in their order.
     pub(super) fn tolerance(
         &self,

@@ -131,6 +131,8 @@ impl Conditions {
     }
 
     /// Replaces the conditions of this `kind`. A condition that was found before keeps its start time.
+    /// An occurrence is raised and logged only by a call that finds it after its kind's grace period, which may be
+    /// zero.
     pub(crate) fn set(&self, kind: Kind, occurrences: impl IntoIterator<Item = Occurrence>) {
         let Definition { name, severity, origin, remedy } = kind.definition();
         let occurrences: BTreeMap<_, _> =

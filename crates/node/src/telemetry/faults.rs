@@ -139,6 +139,8 @@ impl Faults {
     }
 }
 
+/// Updates the fault of `subject` with the `result` of a call, and returns what to log. A lasting fault is logged once
+/// per `LOG_INTERVAL`.
 fn record(
     faults: &mut HashMap<Subject, Fault>,
     subject: Subject,

@@ -116,6 +116,7 @@ impl KnownBucket {
         // later term is newer whatever its version.
         let precedes_delegation =
             self.delegated.is_some_and(|(term, version)| stored.term <= term && stored.config_version < version);
+        // A position is the term, and then the version.
         let precedes_known_manifest = position(stored) < self.manifest;
         (precedes_known_manifest || precedes_delegation).then_some(Mismatch::RolledBack)
     }

@@ -215,6 +215,7 @@ impl Applicant<'_> {
             return Err(NotAdmitted::Replaced(self.remote.node_id.clone()));
         }
 
+        // An unknown boot counter passes. The peer must be known, and no other process of its node may be connected.
         self.check_boot(boot, replacement.as_ref())?;
         self.check_known(known)?;
         Ok(Admitted::AsKnownDatabase)

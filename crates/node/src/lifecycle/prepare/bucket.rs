@@ -101,6 +101,7 @@ async fn find_cluster(
     let known = running.and_then(|running| running.node.components.registry.store.newest());
     let cache = if running.is_none() { read_cache(next).await } else { None };
     let has_cluster = running.is_some() || cache.is_some();
+    // There is no bucket if a first start would create its directory, or if nothing names a bucket.
     let Some(bucket) = open(next, has_cluster, running).await? else {
         check_feature_level(next, None).map_err(failed)?;
         return Ok(None);

@@ -79,6 +79,8 @@ pub(crate) async fn run(node: Node, settings: StartSettings, buckets: Buckets, p
 }
 
 impl Rehearser {
+    /// Tests whether a restart would succeed, and reports the failures as conditions. The bucket is tested only on
+    /// request, after a failure or when in doubt, under a rate limit. Its last failure stands until the next such test.
     async fn rehearse(&mut self) {
         let began = Instant::now();
         let running = self.running.clone();

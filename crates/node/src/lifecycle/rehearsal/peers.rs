@@ -90,6 +90,7 @@ async fn check_peers(dialer: Dialer<'_>) {
     }
 
     node.conditions.set(Kind::PeerNotDialable, not_dialable);
+    // Only a mutant skips this.
     if reports_unreconnectable_peers() {
         node.conditions.set(Kind::PeerNotReconnectable, not_reconnectable);
     }

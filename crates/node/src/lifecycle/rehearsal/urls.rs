@@ -149,6 +149,8 @@ impl Change {
         outcomes.into_iter().flatten().collect()
     }
 
+    /// Returns the outcome of each test that applies to `url`, which `side` advertises. A URL leads to a listener only
+    /// if it resolves to an address of this machine.
     async fn test_url(&self, side: &Side, url: Url) -> Vec<Outcome> {
         let outcome =
             |test, failure| Outcome { subject: Subject { party: self.party, test, url: url.to_string() }, failure };

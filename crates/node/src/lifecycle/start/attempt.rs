@@ -118,6 +118,7 @@ impl Attempt {
     pub(super) async fn run(mut self) -> Result<Opened, StartFailure> {
         'gather: loop {
             let access = self.access(self.expected_bucket())?;
+            // The requests of a new `access` fail until its guard admits them.
             access.store.guard.admit();
 
             // There is no view if the bucket could not be read.

@@ -77,6 +77,8 @@ pub(crate) async fn quarantine(
             Redundancy::Unproven(reason) => reason,
         };
 
+        // The request marks this node's registration as stopped, and pauses. It returns false without a registration,
+        // without another running node, or after its deadline.
         let may_still_be_removed = removal.request(&config.node_id).await?;
         if !may_still_be_removed {
             return Err(StartError::Local(format!(

@@ -93,6 +93,7 @@ pub(super) async fn check_renamed(
         }
 
         let removal = removal.get_or_insert_with(|| Removal::new(config, store));
+        // The request marks the former name's registration as stopped, and pauses.
         let may_still_be_removed = removal.request(&former.node_id).await?;
         if !may_still_be_removed {
             let data_dir = config.data_dir.clone();

@@ -157,6 +157,8 @@ impl<'a> OwnerCheck<'a> {
     /// process cannot reach (R23). Fails if a process with the name responds itself.
     async fn survey(&self, registrations: &[Registration]) -> Result<Survey, StartFailure> {
         // A process in a new place may have to hear from the cluster even if no other process has registered its name.
+        // `earlier` is the registration of another process that may still have this name. A process that ran in this
+        // data directory does not count.
         let earlier = self.earlier(registrations);
         let has_reason_to_ask = earlier.is_some() || self.must_hear_cluster;
         let cluster_is_stopped = rules::is_cluster_stopped(registrations, &self.store.voters());

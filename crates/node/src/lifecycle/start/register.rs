@@ -52,6 +52,8 @@ impl StartChecks<'_> {
         let config = &self.settings.config;
         let identity = self.identity.clone().ok_or(StartError::Behind)?;
 
+        // If the bucket has no cluster identity, this writes one: the database's if it has entries, or else a random
+        // one.
         let uid = self.resolve_identity(view.uid).await?;
         if self.binding.uid != Some(uid) {
             database.record_identity(uid).await?;

@@ -195,6 +195,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let (log_thread, commands, proposals) = LogThread::new(host.clone());
     let log_thread = Arc::new(log_thread);
 
+    // `wire!` is a struct literal that clones the fields before the semicolon from variables of the same names.
     let streams = Arc::new(wire!(Streams { host, state, local, log_thread, peers, metrics;
         heartbeat_interval: config.heartbeat_interval, open: Default::default() }));
     let uploader = wire!(Uploader { object_log, local, log_thread, registry, peers, health, metrics;

@@ -90,6 +90,7 @@ impl Node {
             self.draining().await
         };
 
+        // This also stops the node and closes its database, even after a failed drain.
         let departed = self.departing().await;
         if let Err(undone) = drained.and(departed) {
             tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");

@@ -22,6 +22,7 @@ impl Node {
     /// Begins a graceful shutdown: a Primary transfers leadership, a replica leaves the voters, and the last node
     /// uploads everything to object storage. The node keeps following and serves requests during and after the drain.
     /// Returns once the cluster no longer needs it. The error describes what is unfinished.
+    /// During a bucket outage, the drain succeeds without its final verification of the bucket.
     pub async fn drain(&self) -> Result<(), StopError> {
         let node = &self.components;
         let had_peers = self.has_connected_peers();
