@@ -63,6 +63,7 @@ impl Proposer {
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
     /// afterwards.
     pub(crate) async fn propose(&self, request: Proposal, reservation: &mut Reservation) -> Result<Written, NodeError> {
+        // While the Primary turns encryption on, writes pause for a bounded time and then proceed either way.
         if self.registry.awaits_conversion() && self.driver.role().is_primary() {
             Box::pin(self.registry.wait_for_conversion()).await;
         }
@@ -76,6 +77,7 @@ impl Proposer {
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
 
+        // R10: while the manifest is less durable than a member's settings require, only a no-op may proceed.
         if self.registry.lacks_durability() && awaits_durability(&request.change) {
             permit.leave_window();
             Box::pin(self.wait_for_durability(&primary)).await?;
@@ -95,6 +97,7 @@ impl Proposer {
         let proposal = self.metrics.proposal();
         // Not in a function of its own, whose future would store the request once more.
         let timer = WriteTimer::begin(&self.metrics, &primary);
+        // R9: a result without an entry, including an MVCC error, is a read and needs leadership confirmation.
         let needs_confirmation = confirmation_rule(&primary.publisher);
         let mut result = self.send(&primary, request, Some(permit), reservation).await;
         timer.ended(&result);

@@ -339,6 +339,8 @@ impl CallServer {
         running.calls.len() >= self.calls_max || running.bytes >= self.calls_bytes_max
     }
 
+    /// Starts a task that handles the forwarded request and sends its response. Fails if call `id` is already running.
+    /// The handler must enforce the deadline.
     fn begin(self: &Arc<Self>, id: u64, forward: Forward) -> Result<(), Lost> {
         let bytes = forward.encoded_len();
         let timeout = Duration::from_micros(forward.timeout_us).min(CALL_TIME_MAX);

@@ -252,6 +252,7 @@ struct Keepalive {
 }
 
 impl Keepalive {
+    /// Sends keepalive pings and reports round-trip times. Resolves only when the peer has been silent for too long.
     fn poll(&mut self, wire: &Wire<Socket>, cx: &mut Context<'_>) -> Poll<Lost> {
         while self.timer.as_mut().poll(cx).is_ready() {
             let reads = wire.reads();

@@ -360,6 +360,8 @@ struct Opening {
 }
 
 impl Opening {
+    /// Runs the handshake and reports it on `handshake_done`. Then registers the link, which closes any older outgoing
+    /// link to this peer, and delivers the peer's engine messages until the session ends.
     async fn run(
         self,
         tasks: Arc<Tasks>,

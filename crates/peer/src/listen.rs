@@ -214,6 +214,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
     Ok(Some((wire, h2, identity)))
 }
 
+/// Serves an accepted HTTP/2 connection until it ends. `deadline` and eviction apply only until a Hello is accepted.
 async fn drive(
     hub: Arc<Hub>,
     (wire, h2, identity): Handshaken,
@@ -328,6 +329,7 @@ impl Accepting {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
         if path == REVERSE_REPLICATE_PATH {
+            // The dialer offers this stream in advance. It is kept until this node follows that peer.
             return self.keep_offer(Offer { body, respond });
         }
 
@@ -483,6 +485,7 @@ impl Accepting {
             client_side: OnceLock::new(),
         });
         self.state.lock().link = Some(link.clone());
+        // This closes any older incoming connection from the same node ID.
         self.hub.up(&slot, &link);
 
         let lost = receive(inbox, &remote, &self.hub.handler).await;

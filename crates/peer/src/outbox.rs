@@ -104,6 +104,7 @@ impl Outbox {
         })
     }
 
+    /// Queues the `length`-byte message that `put` writes, without waiting. Returns the message's offset in the stream.
     fn push_with(&self, length: usize, put: impl FnOnce(&mut Inner)) -> Result<u64, SendError> {
         if length > self.message_bytes_max {
             return Err(SendError::TooLarge);

@@ -81,6 +81,8 @@ fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -
     })
 }
 
+/// Builds the in-memory state from the rows through `end`. A throttled caller scans with a single thread. Fails with
+/// `LeftOut` if the scan runs at idle priority and gets too little CPU.
 fn load_rows(
     end: localdb::LogEnd,
     readers: &localdb::Readers,

@@ -51,6 +51,7 @@ impl AutoCompactor {
 
         loop {
             tokio::time::sleep(sample_interval.min(TICK_MAX)).await;
+            // Wait for the store's write lock to be released, so that the reads below do not block a worker thread.
             self.state.store.writer_passed().await;
 
             if samples.back().is_none_or(|(at, _)| at.elapsed() >= sample_interval) {

@@ -62,6 +62,8 @@ impl RowDeleter {
         let (_, ()) = tokio::join!(biased; self.release(queue), self.delete_released(released));
     }
 
+    /// Deletes each released batch in order, and retries failures until the node stops. Publishes a compaction's
+    /// revision once its last batch is deleted.
     async fn delete_released(&self, mut queue: mpsc::Receiver<Released>) {
         let mut batch_rows = DELETE_ROWS_INITIAL;
         while let Some(mut released) = queue.recv().await {
@@ -131,6 +133,8 @@ impl RowDeleter {
     }
 
     /// Deletes the rows, and lowers their footprint as it goes.
+    /// First waits until the object log has entry `logged`, and until the reads that may still use the rows have ended.
+    /// Returns `Replaced`, and leaves the remaining rows, if a snapshot has replaced the database.
     async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<Outcome, TaskError> {
         let Released { generation, logged, .. } = *released;
         if let Some(index) = rules::upload_before_deletion(logged) {

@@ -88,6 +88,7 @@ impl Removed {
 }
 
 impl RowDeleter {
+    /// Removes compacted and superseded rows from the index, and queues them for deletion from the database.
     /// Runs until the node stops or `queue` is closed.
     pub(super) async fn release(&self, queue: mpsc::Sender<Released>) -> Result<(), NodeError> {
         let mut compact_revisions = self.state.watch_compact_revision();
@@ -136,6 +137,7 @@ impl RowDeleter {
         let mut lock_time = Duration::ZERO;
 
         let (through, dead_by) = rules::release_bounds(revision, logged);
+        // The rule returns `Some` only in mutation tests: the deletion waits for the upload, but the release does not.
         if let Some(index) = rules::upload_before_release(logged) {
             self.driver.wait_uploaded(index).await.map_err(|_| Unavailable::Stopped)?;
         }

@@ -43,6 +43,7 @@ impl Driver {
             driver.context.health.faults.ended(subject, result, is_load && progress.is_refused_here());
 
             // The engine retries at once, so back off before reporting a refusal.
+            // The pause is zero unless the load was refused, and doubles with each consecutive refusal, up to a limit.
             let pause = if is_load { progress.pause_after(result) } else { Duration::ZERO };
             if !pause.is_zero() {
                 let _ = tokio::time::timeout(pause, cancelled).await;

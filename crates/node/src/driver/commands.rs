@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Driver {
+    /// Executes one of the engine's commands. Work that must wait, such as a bucket call, runs in its own task.
     pub(super) fn execute(&self, command: Command) {
         let Workers { streams, peers, loader, .. } = &self.workers;
         match command {

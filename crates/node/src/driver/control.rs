@@ -101,6 +101,7 @@ pub(crate) struct ControlCalls {
 
 impl ControlCalls {
     /// Executes a coordination request.
+    /// An error becomes `Unknown` if it is transient, such as an outage, and `Refused` otherwise.
     pub(crate) async fn call(&self, request: BucketCall, driver: &dyn ControlEvents) -> Response {
         if let BucketCall::SwapManifest { manifest, .. } = &request
             && !self.may_elect(manifest, driver).await
@@ -210,6 +211,7 @@ impl ControlCalls {
         match founding::may_resume(registry, peers, may_have_agreed).await {
             Ok(may_resume) => may_resume,
             Err(wrong_bucket) => {
+                // This ends the node with an error.
                 driver.displaced(wrong_bucket.to_string());
                 false
             }
@@ -367,6 +369,7 @@ impl ControlCalls {
             let Some(current) = self.lock_with_nonce(nonce).await? else { return Ok(BucketResult::Lost) };
             Some(current)
         } else {
+            // If this node knows a manifest, this fails unless the bucket has that manifest or a newer one.
             self.check_own_prefix().await?;
             None
         };
@@ -425,6 +428,7 @@ impl ControlCalls {
     }
 
     /// Lists the registrations for the engine, and checks this node's own registration on the way.
+    /// Ends the node if a newer process has registered under its name.
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<BucketResult, StartError> {
         let began = Instant::now();
         let registry = &self.registry;

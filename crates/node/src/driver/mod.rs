@@ -255,6 +255,7 @@ impl Driver {
         while let Some(output) = engine.next_output() {
             let (seq, op) = match output {
                 _ if has_panicked => continue,
+                // The engine only knows indexes, so `complete` attaches the entries or the snapshot.
                 Command::Local { seq, op } => (seq, payload.complete(op)),
                 Command::Note { seq, promised, note } => (seq, Op::Note(promised, note)),
                 Command::NoOp(no_op) => {

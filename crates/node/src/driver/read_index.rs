@@ -39,6 +39,8 @@ impl Driver {
         Ok(permit)
     }
 
+    /// Waits until a read lease or a read index admits a linearizable read. While there is no Primary, it retries
+    /// without a deadline. It fails if the node stops or stalls, or if too many reads are waiting.
     async fn confirm_read(&self, until: Until) -> Result<ReadPermit, NodeError> {
         let Context { host, state, metrics, .. } = &self.context;
         let mut leader = self.role.watch_leader();

@@ -7,6 +7,7 @@ use netsy_protocol::command::Report;
 use std::sync::atomic::Ordering;
 
 impl Driver {
+    /// Logs a report from the engine, and updates the metrics and status that depend on it.
     pub(super) fn report(&self, report: Report) {
         if let Report::DiskHangs(hangs) = &report {
             self.context.state.stall.disk_hangs.store(*hangs, Ordering::Relaxed);

@@ -46,6 +46,7 @@ impl Integrity {
                 continue;
             }
             interval = (interval * 2).min(INTERVAL_MAX);
+            // Without a connected peer, a round runs only for an open mismatch or an unconfirmed migrated database.
             let has_source = self.peers.any_connected() || self.needs_every_source(None).await.unwrap_or(false);
             let outcome = if has_source {
                 self.round().await
@@ -138,6 +139,8 @@ impl Integrity {
         Ok((verdict(own, &nodes, bucket), digests))
     }
 
+    /// Records a comparison's verdict. `Damaged` means that this node is wrong, and permanently marks its database as
+    /// damaged. `Unconfirmed` means that no other source responded.
     fn record(&self, verdict: Verdict, digests: String) {
         if !matches!(verdict, Verdict::Confirmed | Verdict::Unconfirmed) {
             tracing::error!(event = "digest_mismatch", ?verdict, %digests, "state digests differ");

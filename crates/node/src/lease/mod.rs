@@ -170,6 +170,7 @@ impl Leases {
     /// Renews a lease locally. Returns its TTL in seconds, or `None` if it is gone, and the last log index on which that
     /// result depends.
     async fn renew(&self, primary: &Primary, id: LeaseId) -> Result<(Option<i64>, LogIndex), NodeError> {
+        // The fast path takes no store lock. It applies only once an entry of this term is applied.
         if let Some((ttl_seconds, depends_on)) = self.renew_timer(primary, id) {
             self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
             return Ok((Some(ttl_seconds), depends_on));

@@ -68,6 +68,7 @@ pub(crate) struct Remains {
 
 impl Remains {
     /// Compares the newest chunk and the newest snapshot with the log of the process `session`, which leads in `term`.
+    /// An object that is damaged, or whose key is permanently unavailable, counts as absent.
     pub(crate) async fn read(
         log: &ObjectLog,
         readers: &Readers,

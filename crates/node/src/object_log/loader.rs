@@ -261,11 +261,13 @@ impl Loader {
             if let Some(primary) = driver.followed() {
                 waiting.responded();
                 drop(waiting);
+                // This restores from a snapshot that the Primary sends, and returns `Unknown` even on success.
                 return self.load_from_primary(&primary, driver, call).await;
             }
 
             // The Elector chose this node.
             if driver.is_elected() {
+                // True means that the next load starts after the object log's last gap.
                 match self.cross_gap(driver).await {
                     Ok(true) => loaded = self.load_whole(driver, call, &mut waiting).await,
                     Ok(false) => {}

@@ -150,6 +150,7 @@ impl Loader {
         if driver.term_at(covers.last_index) == Some(covers.last_term) {
             return Ok(());
         }
+        // This checks only if an earlier attempt has filled the disk.
         check_free_space(self, covers.last_index, first.database_bytes).await?;
 
         tracing::info!(event = "peer_snapshot_begun", %peer, snapshot = covers.last_index.0, "restoring from a peer");

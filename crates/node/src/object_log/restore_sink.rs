@@ -189,6 +189,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         self.skips_rows = local_term.is_some() && local_term == term;
 
         if !self.skips_rows {
+            // This checks only if an earlier attempt has filled the disk.
             check_free_space(self.loader, index, manifest.rows_bytes()).await?;
             tracing::info!(
                 event = "restore_begun",
@@ -243,6 +244,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
     }
 
     /// Adds `entries` to the database that is being built, if any, and otherwise offers them to the engine.
+    /// Returns before offered entries are durable: [`stored`](Self::stored) waits for that.
     pub(super) async fn entries(
         &mut self,
         entries: &[Arc<Entry>],

@@ -90,6 +90,9 @@ impl Reader {
         }
     }
 
+    /// Makes one attempt at a read-only transaction. With `may_be_short`, it may use the memory reserve for short
+    /// responses provisionally, and fails with `Outgrown` if it cannot finish there. Fails with `Replaced` if the state
+    /// is replaced during the scan.
     async fn read_txn_once(
         &self,
         request: &TxnRequest,
@@ -160,6 +163,9 @@ impl Reader {
         }
     }
 
+    /// Makes one attempt at a range read, which can fail with `Outgrown` or `Replaced` as in
+    /// [`read_txn_once`](Self::read_txn_once). If the stored values exceed the largest response, the read still
+    /// succeeds: they stay on disk, and `unloaded` is set.
     async fn range_once(
         &self,
         request: &RangeRequest,

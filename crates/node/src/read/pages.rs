@@ -67,6 +67,7 @@ impl RangePages {
     }
 
     /// Returns the keys that the previous step of the scan collected, after taking the next step.
+    /// The page has its values loaded, and `None` means that the scan is finished.
     async fn try_next(&mut self, keys: usize, reservation: &mut Reservation) -> Result<Option<RangeResult>, NodeError> {
         loop {
             let Some((mut reader, epoch)) = self.reading.take() else {

@@ -98,6 +98,8 @@ impl Reader {
     }
 
     /// Returns the values in order, in one list for each lane.
+    /// Lanes are consecutive slices of `at` that are read in parallel. `reservation` grows to cover the values, which
+    /// may wait for memory. A provisional reservation fails with `Outgrown` instead of waiting.
     async fn read_rows(
         &self,
         at: &Arc<[Position]>,

@@ -124,6 +124,7 @@ impl Streams {
             let batch = match cursor.primary.window.after(&cursor.unsent, cursor.prev.last_index.next()) {
                 Next::Entries(batch) => batch,
                 Next::Stored => {
+                    // The entries are not in the window. If the database no longer has them, the stream closes.
                     let reading = self.read_back(cursor.prev.last_index.next());
                     self.send_while_waiting(&sender, &mut queue, &mut sent_tail, reading).await.flatten()?
                 }

@@ -126,6 +126,7 @@ impl Streams {
             };
             let term_starts = frame.term_starts.iter().map(wire::from_term_start);
             if let Some(local_start) = self.local.term_starts.conflict_with(term_starts) {
+                // R22: the Primary's log has a different term with the same number as a local term.
                 return driver.term_reused(stream, local_start);
             }
 

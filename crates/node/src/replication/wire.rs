@@ -184,6 +184,7 @@ pub(crate) fn append_head(append: &Append, log_end: Option<LogPoint>) -> peer::A
 type FromPrimary = (ToReplica, Vec<Arc<Entry>>, Option<LogPoint>);
 
 /// Decodes a Primary's frame, with the entries and the object log's end that it carries.
+/// Rejects an append that is empty, skips an index, or has a term that decreases or exceeds the Primary's.
 pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malformed> {
     use peer::primary_frame::Kind;
     Ok(match frame.kind {

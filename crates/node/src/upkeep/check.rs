@@ -245,6 +245,9 @@ impl BucketChecker {
         Ok(())
     }
 
+    /// Checks the object log, and returns the verdict. First rewrites any data key that the bucket has lost.
+    /// Even without `with_control`, an intact log leads to a check of the control objects if they had a fault or a
+    /// repair is pending.
     async fn check(&self, verifier: &mut Verifier, budget: ScrubBudget, with_control: bool) -> Verdict {
         let began = Instant::now();
         let mut verdict = match self.prepare_check().await {

@@ -91,6 +91,8 @@ impl Round {
 }
 
 impl Snapshotter {
+    /// Runs rounds of snapshots, merges and garbage collection while this node is the snapshot writer. After a timeout
+    /// or repeated failures, delegates that work to another node, if there is one.
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
         let mut rounds = self.begin_rounds().await;
         let mut pause = TICK;
@@ -161,6 +163,7 @@ impl Snapshotter {
     }
 
     /// Writes a snapshot, merges chunks and collects garbage, each only if it is due.
+    /// A failed step does not skip the later steps, unless the newest snapshot is no longer known.
     async fn run_round(&self, rounds: &mut Rounds) -> Result<(), TaskError> {
         let Rounds { last_snapshot, merge_policy, merged_to, history } = rounds;
         let last = match last_snapshot {
@@ -276,6 +279,7 @@ impl Snapshotter {
         // The last plaintext expires only once two encrypted snapshots exist.
         let has_plaintext = self.registry.store.encryption().is_some_and(|state| state.plaintext_remains);
         let is_plaintext_overdue = has_plaintext && last.at.elapsed() >= config.snapshot_retention;
+        // The configured thresholds are minimums: `is_enough` and `age_max` raise them for a large snapshot.
         let reaches_threshold = is_enough(records, config.snapshot_records, last.rows)
             || is_enough(bytes, config.snapshot_bytes, last.rows_bytes)
             || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, last.rows_bytes)
@@ -295,6 +299,7 @@ impl Snapshotter {
         is_due_by_threshold || has_old_key || self.history_needs_snapshot(last, bytes)
     }
 
+    /// Runs one garbage collection. Without a checked `newest` snapshot, deletes only chunks that segments contain.
     async fn collect_garbage(
         &self,
         collector: &mut GarbageCollector,

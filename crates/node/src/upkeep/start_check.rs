@@ -58,7 +58,9 @@ impl BucketChecker {
         }
     }
 
+    /// Tests whether the wrapping keys unwrap the stored data key, and records the result.
     /// Returns false if the bucket or a key service did not respond, so that a retry may have another result.
+    /// True does not mean that a key works: a refusal is also a final result.
     pub(super) async fn check_keys(&self, check: &mut UnwrapCheck, tried: Tried) -> bool {
         let keyring = &self.snapshotter.registry.store.keyring;
         let Some(current) = keyring.current() else { return true };

@@ -84,6 +84,7 @@ impl Snapshotter {
     }
 
     /// Writes a snapshot. Returns `None` if the previous or next snapshot writer wrote one concurrently.
+    /// The snapshot ends at the newest chunk that is known to be uploaded, even if the applied state is ahead.
     pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, TaskError> {
         let started = Instant::now();
 

@@ -76,6 +76,8 @@ impl Evaluator {
         if self.taken.is_empty() {
             return None;
         }
+        // If this node is not the Primary, this rejects the proposals. During a leadership transfer or a stop, it keeps
+        // a bounded number of them waiting.
         let primary = self.creating_primary()?;
         self.handle.spacing.lock().record(Instant::now(), self.taken.len(), CpuTimes::read);
 
@@ -197,6 +199,7 @@ impl Evaluator {
     }
 
     /// Authorizes and evaluates one proposal, and adds its entry to the batch.
+    /// An authorization failure returns `Ok`, with `refusal` set and no entry.
     fn evaluate(
         &self,
         primary: &Primary,
@@ -261,6 +264,7 @@ impl Evaluator {
         from_disk: Option<&FromDisk>,
     ) -> Result<Evaluated, NoResult> {
         if self.exceeds_quota(batch, quota::request_bytes(request)) && !has_nospace(store) {
+            // Usage is an estimate, so this defers the write until the database has been measured for it.
             require_measured(from_disk)?;
             // The evaluation below then finds the alarm, which refuses writes that add data.
             self.raise_nospace(primary, batch, store);
@@ -307,6 +311,7 @@ impl Evaluator {
     ) -> Result<Written, NoResult> {
         let bytes = quota::plan_bytes(plan.request.writes.iter().filter(|write| !write.delete));
         if self.exceeds_quota(batch, bytes) {
+            // Usage is an estimate, so this defers the plan until the database has been measured for it.
             require_measured(from_disk)?;
             return Err(netsy_mvcc::Error::NoSpace.into());
         }
@@ -372,6 +377,7 @@ impl Evaluator {
         let lost_leadership = self.driver.appended(primary.term, last, Op::StoreOwn(to_store)).is_err();
         if lost_leadership {
             self.local.usage.roll_back(accepted_before);
+            // This rolls the state back and fails the batch's proposals with `NotPrimary`.
             self.drop_batch(&entries, waiting);
             return None;
         }

@@ -148,6 +148,8 @@ impl LogThread {
     /// Proposes a write and waits for it to commit. If `cancelled` resolves before evaluation begins, the write fails
     /// with that reason and never takes effect; otherwise it could wait forever behind a full or stalled disk.
     ///
+    /// `Reply::Deferred` means that the write had no effect: the caller must read from the disk and propose it again.
+    ///
     /// Thousands of these futures may exist at once, so keep the future small.
     pub(crate) async fn write<F: Future<Output = Unavailable>>(
         &self,

@@ -334,6 +334,7 @@ impl LogWorker {
         let commit_span = |span: &Span| span.child_span("local commit", [("netsy.entries", count.into())]);
         let commit_spans: Vec<Span> = traced.iter().map(commit_span).collect();
         if let Err(failure) = self.commit(&entries).await {
+            // R5: outside mutation tests, this returns the failure, which stops the log thread.
             return rules::after_failed_commit(failure);
         }
         drop(commit_spans);
