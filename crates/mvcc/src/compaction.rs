@@ -42,6 +42,7 @@ impl Store {
         let (from, floor) = match self.compaction.pass.take() {
             Some(pass) => pass,
             None => {
+                // Between passes, collect the superseded rows of leases, alarms, compactions and system records.
                 self.take_dead_rows(budget, logged, &mut removed);
                 let wanted = self.visible.compact.min(through);
                 let floor = self.pins.lowest().map_or(wanted, |pinned| pinned.min(wanted));

@@ -70,6 +70,8 @@ impl Compares<'_> {
 
     /// A compare must hold for every key in its range. If there is none, a value compare fails, and other compares see
     /// a key whose numeric fields are all 0.
+    ///
+    /// Fails with `TooManyOps` once the scan budget is spent. Deleted keys that are still indexed count against it.
     fn holds(&mut self, compare: &Compare) -> Result<bool, Error> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let store = self.store;

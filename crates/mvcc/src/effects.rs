@@ -148,7 +148,9 @@ impl<'a> Effects<'a> {
         lease: LeaseId,
         if_new: Option<(Revision, i64)>,
     ) -> Result<(Revision, i64), Error> {
+        // `charge` fails with `RequestTooLarge` if the entry is full. The lease and the quotas are not checked here.
         self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
+        // This may first add the writer's record. In a plan, it also gives each write its own revision.
         self.begin_change();
 
         let position = self.position();
@@ -217,6 +219,8 @@ impl<'a> Effects<'a> {
     }
 
     /// Adds a tombstone after `before`, the key's live version.
+    ///
+    /// Fails with `RequestTooLarge`, and changes nothing, if the entry is full.
     pub(crate) fn tombstone(&mut self, key: Bytes, before: Option<Version>) -> Result<(), Error> {
         self.charge(DELETE_FRAME_BYTES + key.len())?;
         self.begin_change();

@@ -61,6 +61,7 @@ impl Store {
 
         match outcome.and_then(|outcome| effects.check_quotas().map(|()| outcome)) {
             Ok(outcome) => {
+                // This is not the protocol's commit. The entry, if any, becomes the head but is not yet visible.
                 let done = effects.commit(term, now, None);
                 // A new lease's deadline is not in the entry, because only the Primary tracks it.
                 if let (Outcome::LeaseGrant { id, ttl_seconds }, WriteRequest::LeaseGrant { now_ms, .. }) =
@@ -114,6 +115,7 @@ fn check_request(request: &WriteRequest, txn_ops_max: usize) -> Result<(), Error
     }
 }
 
+/// Adds the mutations of `request` to `effects`. After an error, the caller must abort `effects` to undo them.
 fn run(
     effects: &mut Effects<'_>,
     request: &WriteRequest,
@@ -143,6 +145,7 @@ fn run(
         }
         WriteRequest::LeaseExpire { id, now_ms } => {
             let expired = effects.store.lessor.close_if_expired(*id, *now_ms);
+            // If the lease's keys do not fit in one entry, `expire` deletes those that fit and returns false.
             let revoked = expired && !effects.store.alarms.is_active(AlarmKind::Corrupt) && expire(effects, *id)?;
             Outcome::LeaseExpire { revoked }
         }
@@ -214,6 +217,7 @@ pub(crate) fn delete_range(
             keys
         }
     };
+    // Fails with `RequestTooLarge` before any delete if the keys exceed the entry's size limit.
     effects.check_deletes(&keys)?;
     effects.reserve(keys.len());
 

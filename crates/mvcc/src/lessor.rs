@@ -303,6 +303,7 @@ impl Lessor {
                 break;
             };
             popped = self.due.pop_first();
+            // A renewal that bypassed the store has moved the deadline, which is now adopted.
             if self.read_timer(id) {
                 continue;
             }

@@ -168,6 +168,8 @@ impl Store {
         self.cache.set_written_through(row.position);
     }
 
+    /// Loads a row that comes as a whole mutation. Rows that it supersedes are marked dead, for compaction to delete
+    /// later. So is the row itself if it leaves no state, as with a revocation or a cleared alarm.
     fn load_other(&mut self, row: &RowMeta<'_>, mutation: &Mutation, value: Option<Bytes>) -> Result<(), ApplyError> {
         let position = row.position;
         if let Some(record) = mutation.as_record() {

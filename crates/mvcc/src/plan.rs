@@ -22,6 +22,9 @@ pub struct Plan {
 
 impl Store {
     /// Appends one entry with the plan's writes, and also returns their conflicts. An error leaves the state unchanged.
+    ///
+    /// Each write that changes a key takes its own revision. No entry is appended if no write is accepted, as after any
+    /// conflict without `skip_conflicts`.
     pub fn evaluate_plan(
         &mut self,
         writer: &Writer,

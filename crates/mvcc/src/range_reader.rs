@@ -169,6 +169,9 @@ impl RangeReader {
 
     /// Scans up to `keys_budget` more keys (at least one, and fewer if they are long), and returns whether the read is
     /// complete. The caller holds the read lock.
+    ///
+    /// If the read revision is not fixed yet, this fixes it, and fails if it is compacted or in the future. An
+    /// incomplete read pins that revision against physical compaction.
     pub fn step(&mut self, store: &Store, keys_budget: usize) -> Result<bool, Error> {
         if self.done {
             return Ok(true);

@@ -98,6 +98,7 @@ impl ResultEstimate {
             }
         }
 
+        // The estimate also ends at a transaction's scan limit, and then omits the remaining keys.
         self.pending.is_empty() || self.scanned_keys > store.config.txn_scan_keys_max
     }
 

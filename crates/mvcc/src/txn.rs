@@ -95,6 +95,7 @@ fn read(
 
     // All values are requested, so that a source that fetches them afterwards learns of all at once.
     let mut fetched = Vec::new();
+    // Only a sort by value needs values here, and only those that are not cached.
     for at in reader.wanted() {
         budget.spend_value()?;
         fetched.push(values.value(at).map_err(|reason| Error::ValueUnreadable { at, reason }));

@@ -84,6 +84,7 @@ impl TxnReader {
                 return Ok(false);
             }
 
+            // This fails with `TooManyOps` if the ranges other than the largest have collected too many bytes.
             self.allowance.spend(range)?;
             self.next += 1;
             if keys_left == 0 && self.next < self.ranges.len() {

@@ -115,6 +115,7 @@ impl Engine {
         // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
         self.disk.pending = self.disk.pending.map(|(work, _)| (work, now));
+        // This does nothing if no replica can succeed this node, which then stays Primary.
         self.start_transfer(None, TransferCause::Automatic);
     }
 }

@@ -201,6 +201,7 @@ impl Engine {
         let term = state.manifest.term;
         let primary = state.manifest.primary.clone();
         let is_new_term = self.manifest.latest().is_some_and(|known| known.term < term);
+        // Only a manifest older than the known manifest is ignored. Reading the same manifest again continues below.
         if !self.manifest.update(self.now, state) {
             return;
         }
@@ -221,6 +222,7 @@ impl Engine {
         if is_elected && self.primary.is_none() && term > self.lifecycle.last_led && self.log.promised() <= term {
             self.take_over();
         }
+        // If the term is the newest known, a replica starts to follow its Primary.
         self.observe_primary(term, primary);
     }
 

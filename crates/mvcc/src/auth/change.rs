@@ -56,6 +56,9 @@ pub enum AuthChange {
 }
 
 impl AuthState {
+    /// Validates `change` and returns the system records that carry it out, without applying them. A record with an
+    /// empty value is a deletion. Every change advances the auth revision, except `Enable` and those that return no
+    /// records.
     pub(crate) fn records_for(&self, change: &AuthChange) -> Result<Records, AuthError> {
         let revision = self.revision() + 1;
         let mut settings = AuthSettings { revision, ..self.settings.clone() };

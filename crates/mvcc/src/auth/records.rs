@@ -83,6 +83,7 @@ impl Role {
             (grant_name::permission(name, number), value.encode_to_vec())
         };
 
+        // Each permission has its own record here, and an empty value deletes that record.
         if !self.has_inline_permissions() {
             let next_number = self.recorded_numbers().next_back().map_or(0, |last| last.saturating_add(1));
             let removed = removed.iter().map(|&number| (grant_name::permission(name, number), vec![]));

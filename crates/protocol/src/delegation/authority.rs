@@ -148,6 +148,7 @@ impl AuthorityHandler<'_> {
         let may_delegate = has_quorum && self.may_delegate();
         self.primary.delegating.needs_entry = may_delegate && !self.has_own_entry();
         match self.primary.delegating.authority {
+            // `finish_preparing` delegates only once a quorum has the log up to `through`, which may be a later tick.
             Authority::Revoked if may_delegate && self.has_own_entry() => {
                 self.primary.delegating.authority = Authority::Preparing { through: self.log.end().last_index };
                 self.finish_preparing();
@@ -160,6 +161,7 @@ impl AuthorityHandler<'_> {
                 self.delegate();
             }
             Authority::Delegated if self.primary.serves() && self.needs_tie_break() => self.request_revocation(),
+            // The revocation did not complete in time, so a new delegation supersedes it.
             Authority::Revoking { since } if self.primary.serves() && now >= since + REVOKE_TIMEOUT => self.delegate(),
             _ => {}
         }

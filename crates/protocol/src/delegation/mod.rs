@@ -374,6 +374,7 @@ impl Engine {
                 self.witness.trusted_in = self.witness.trusted_in.max(term);
                 self.log_handler().send_receipt();
             }
+            // `Rest` is a voter's request to stop and keep its vote. `Rests` is the Primary's grant.
             DelegationMessage::Rest(process) if process.node_id == from => self.on_rest(process),
             DelegationMessage::Rests(process) => self.on_rests(process),
             // A node speaks only for itself.

@@ -129,6 +129,7 @@ impl Engine {
         let may_swap = !is_swapping && !self.promised_later_term();
         let (Some(primary), Some(stored)) = (&mut self.primary, self.manifest.latest()) else { return };
         let Seal::Announcing { failed_at } = primary.seal else { return };
+        // The swap has taken effect. Sealing begins with a load of the object log.
         if stored.term == primary.term && stored.primary == self.config.me {
             primary.manifest = stored.clone();
             return primary.load_object_log(&mut self.outbox);

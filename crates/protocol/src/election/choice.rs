@@ -338,6 +338,7 @@ impl Election {
             term: self.term,
             primary: winner.process.clone(),
             previous: Some(old.primary.clone()),
+            // The release of a read lease is kept only if it names the outgoing Primary (R9).
             released: kept_release(old),
             config_version: old.config_version + 1,
             ..old.clone()

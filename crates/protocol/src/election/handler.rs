@@ -58,6 +58,7 @@ impl ElectionHandler<'_> {
             election.failed_uploaders = self.failover.peers.failed_uploaders(self.now);
         }
 
+        // A recovery replaces any election that is still running.
         self.open(why, Election { declared_lost, ..election });
     }
 
@@ -141,6 +142,7 @@ impl ElectionHandler<'_> {
         if !stopping {
             self.nodes.mark_running(&from, self.outbox);
         }
+        // This picks a winner only once there are enough promises and no better candidate is awaited.
         self.elect();
     }
 
@@ -391,6 +393,7 @@ impl Engine {
 
         self.failover.regain_quorum(&mut self.outbox);
         self.failover.peers.elected(self.now);
+        // If this process won, that starts its takeover.
         self.observe_manifest(new);
 
         // The winner is notified first, because the other nodes connect to it.

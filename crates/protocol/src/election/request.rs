@@ -141,6 +141,7 @@ impl Engine {
             }
             // The Primary may still be serving with its quorum during a bucket outage.
             TransferReason::Refused if self.manifest.elections() == Elections::Voters => self.elect_after_renewal(term),
+            // `Refused` means that a promise of a later term blocks the Primary, which may be elected again.
             TransferReason::Refused => self.election_handler().start(INCOMPLETE_REASON, None, None),
             TransferReason::BucketUnreachable => {
                 let has_better_node = self.has_relief_for(&from, manifest);

@@ -103,6 +103,7 @@ impl SealHandler<'_> {
 
         let term = self.primary.term;
         match result {
+            // A seal fences earlier Primaries only if no chunk follows it, which `check_seal` starts to verify.
             BucketResult::Sealed(seal) => self.check_seal(seal.seq),
             // Only this process writes in this term, so the chunk is an earlier attempt at the same seal.
             BucketResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),

@@ -243,6 +243,7 @@ impl Engine {
         if primary.successor(to.as_ref(), &self.nodes, self.now, &self.config).is_none() {
             return self.decline_transfer(Rejection::NotCaughtUp);
         }
+        // Voters that hold this Primary's delegation need no Elector.
         if !self.can_transfer() {
             return self.decline_transfer(Rejection::NoElector);
         }

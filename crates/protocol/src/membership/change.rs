@@ -207,6 +207,7 @@ impl ChangeHandler<'_> {
         self.outbox.report(Report::ChangeBegan);
         self.primary.request_witnesses(self.stamps, self.config, self.outbox);
         self.primary.update_upload_mode(self.outbox);
+        // This may swap the manifest at once, but not before the log up to `target` is durable under the new rule.
         self.primary.advance_change(self.log, self.manifest, self.config, self.outbox);
     }
 }

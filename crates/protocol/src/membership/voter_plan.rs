@@ -165,6 +165,7 @@ impl ChangeHandler<'_> {
         let plan = self.plan();
         let needs_change = settings_differ || lease_differs || recovery_differs || plan.is_some() || wanted.rewrite;
         if !needs_change {
+            // Replicas that requested their removal, and are no longer voters, are notified that they have left.
             return self.primary.confirm_leaves(self.outbox);
         }
 
@@ -182,6 +183,7 @@ impl ChangeHandler<'_> {
         let spare_ids: Vec<u64> = new_members.map(|_| self.random.next() >> 1).collect();
         let cluster_id = self.config.cluster_id.clone();
         let surplus = surplus_member_ids(&self.primary.manifest, |node| self.nodes.get(node).is_some());
+        // If the change needs the delegation revoked first (R16), this only requests that, and a later plan retries.
         self.begin_with(elections, |new| {
             for node in &surplus {
                 new.members.remove(node);

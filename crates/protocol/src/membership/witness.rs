@@ -176,6 +176,7 @@ impl Witness {
         outbox: &mut Outbox,
     ) {
         let is_own = stamp.voter.node_id == config.me.node_id;
+        // Drop this node's own stamp from `known`: a restored backup must not regain the stamp that it lacks (R11).
         known.retain(|other| may_learn(other, config));
         let mut changed = self.stamps.merge(stamp.clone());
         if changed && is_own && self.unregistered {
@@ -279,6 +280,7 @@ impl Primary {
             Some(stamped) if stamped.counted => {
                 outbox.send(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));
             }
+            // Only a voter under the current rule, or the rule of a change in progress, gets a stamp.
             None if follows && self.rules_of(&voter).next().is_some() => {
                 self.stamped.last_number += 1;
                 let stamp = Stamp { voter, term: self.term, number: self.stamped.last_number };
@@ -426,6 +428,7 @@ impl Engine {
             }
             WitnessMessage::Superseded(stamp) => {
                 if stamp.voter == self.config.me.voter() && stamp.supersedes(self.witness.stamps.of(&stamp.voter)) {
+                    // The engine ends. `Rebuild` quarantines the database, and restarts the node with a new database.
                     self.terminate();
                     let why = "other voters have witnessed a later start of this database: it is a restored backup";
                     self.outbox.push(Command::Rebuild(why.to_owned()));

@@ -174,6 +174,7 @@ impl ReplicaReads {
             Some(pending) => PendingRequest { repeat_at: now + REQUEST_RETRY, ..pending },
             None => {
                 let last_granted = self.granted.back().map_or(self.served, |grant| grant.through);
+                // `own` is this node's newest read, so every read already has its read index.
                 if self.own <= last_granted {
                     return;
                 }
@@ -371,6 +372,8 @@ impl ReadHandler<'_> {
 
     /// R9 (ii): a manifest that still names this Primary confirms the reads through `covers`, which arrived before the
     /// read of the manifest was `sent`.
+    ///
+    /// It confirms nothing while the voters may elect, because the manifest may not show their choice (R16).
     pub(crate) fn on_manifest_confirmation(
         &mut self,
         term: Term,

@@ -72,11 +72,13 @@ impl LogHandler<'_> {
         if common > self.log.end().last_index || common > end.last_index {
             return Err(Rejected::Mismatch); // It does not match the log in the Hello.
         }
+        // Truncate entries that conflict with the Primary's log, or lie past its end and have an earlier term.
         if let Some(after) = truncation::against_primary(self.log.runs(), term, common, end.last_index) {
             // R7: an entry of the Primary's own term never conflicts.
             if self.log.runs().term_at(after.next()).is_some_and(|t| t >= term) {
                 return Err(Rejected::Mismatch);
             }
+            // This fails, and deletes nothing, if one of those entries has been applied.
             self.truncate(after, term)?;
         }
         if let Some(stream) = &mut self.replica.stream {
@@ -125,6 +127,8 @@ impl LogHandler<'_> {
         Rejected::LostCommits(first..=applied, text)
     }
 
+    /// Stores the entries of `append` that the local log lacks, after truncating any that conflict (R7). Fails if that
+    /// would remove an applied entry.
     pub(super) fn append(&mut self, append: &Append) -> Result<(), Rejected> {
         // Log matching: the append's predecessor must be in the log and verified, so that no gap can arise.
         let merge = self.log.merge(append.prev, &append.runs).ok_or(Rejected::Mismatch)?;
@@ -147,6 +151,7 @@ impl LogHandler<'_> {
 
         self.replica.verified = self.replica.verified.max(append.last().last_index);
         self.replica.primary_commit = self.replica.primary_commit.max(append.commit);
+        // This also applies what has committed. The receipt covers only durable entries, so not yet the new entries.
         self.send_receipt();
         Ok(())
     }

@@ -392,6 +392,7 @@ impl Engine {
             // R18: the log of a Primary that the voters chose is final, and must already hold the piece.
             Reader::PrimaryElect(_) if self.primary.as_ref().is_some_and(|primary| primary.replicates()) => {
                 if rules::is_deposed_by_piece(self.log.holds(&piece)) {
+                    // The local log lacks the piece, so step down. Only an election through the bucket adopts it.
                     self.abandon_delegation();
                 }
                 return;
@@ -407,6 +408,7 @@ impl Engine {
             LogPiece::Snapshot { runs, .. } => self.log_handler().install_snapshot(runs, chunk_term),
         };
         if let Err(rejected) = merged {
+            // A conflict with applied entries can halt or rebuild the node. A plain mismatch only abandons this load.
             self.end_if_diverged(rejected);
             // Pieces that were already read may arrive before the load is cancelled, and must be rejected too. Their
             // predecessor would be looked up in the local log, which lacks the rejected entries.

@@ -182,9 +182,11 @@ impl HandshakeHandler<'_> {
         // The Primary's log takes the place of the object log in this comparison.
         let common = with_object_log(&hello.runs, self.log.runs()).common;
         let cannot_stream = common.next() < self.log.entries_from;
+        // A replica counts as far behind only if it offers to load the object log and the bucket is not failing.
         let far_behind = !cannot_stream && self.is_far_behind(&hello, common);
         let voter = hello.process.voter();
         let receipted = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
+        // R11: the replica's log lacks entries that its database has acknowledged.
         if rules::has_lost_data(common, receipted) {
             return self.refuse_lost_data(stream, hello.process);
         }

@@ -338,6 +338,7 @@ impl HealthHandler<'_> {
         // Without voters, everything is in the bucket. If every node is shutting down too, no Primary is needed.
         let is_cluster_stopping = manifest.voters.is_empty() && !self.any_node_stays();
         if is_false_alarm || is_cluster_stopping {
+            // This drops the suspicion, and pauses the checks with exponential backoff.
             self.spare_primary();
             return None;
         }

@@ -89,6 +89,7 @@ impl LockHandler<'_> {
         let mut candidates: Vec<NodeId> = self.nodes.running().cloned().collect();
         candidates.retain(|node| *node != lock.node_id);
         let is_sole_candidate = candidates.len() <= 1;
+        // The result may also be a challenge, which tests whether the holder is alive without taking the lock.
         let by_timeout = self.claim_by_timeout(lock, missed_since, is_sole_candidate);
         if is_sole_candidate || by_timeout == Claim::Take {
             return by_timeout;
