@@ -118,6 +118,8 @@ pub async fn create_hedged(
     resolve(bucket, key, None, bytes, is_mine, if hedge { Mode::Hedged } else { Mode::Plain }).await
 }
 
+/// Creates the object, or swaps it if `expected` is set, and retries within the retry policy to learn who won. Once any
+/// attempt may have been applied, every error is returned as `Unclear`, even a refusal.
 async fn resolve(
     bucket: &dyn Bucket,
     key: &str,
@@ -181,6 +183,7 @@ async fn resolve(
         if !backoff.pause().await {
             return Err(with_unknown_outcome(error, may_be_applied));
         }
+        // Only counts the retry, for metrics.
         bucket.repeats(key);
     }
 }

@@ -182,6 +182,7 @@ pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
             let count_before = in_backup.wrappings.len();
             for wrapping in &object.wrappings {
                 let is_renewal = in_backup.wrappings.iter().any(|earlier| earlier.key == wrapping.key);
+                // A wrapping beyond the limit is skipped. Renewals have a lower limit, to leave space for new keys.
                 let limit = if is_renewal { RENEWED_WRAPPINGS_MAX } else { WRAPPINGS_MAX };
                 if in_backup.wrappings.len() < limit && !in_backup.wrappings.contains(wrapping) {
                     in_backup.wrappings.push(wrapping.clone());

@@ -208,6 +208,7 @@ impl EntryCheck {
                 entry.index, entry.term, self.term, self.term_max
             )));
         }
+        // A revision stays or grows by 1, unless the entry is a revision bump or a plan.
         if entry.revision.0 < 1 || (self.revision > 0 && !entry.follows_revision(Revision(self.revision))) {
             return Err(FormatError::invalid(format!(
                 "entry {} has revision {} after {}",

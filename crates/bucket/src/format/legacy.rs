@@ -82,6 +82,8 @@ impl LegacyFile {
         }
     }
 
+    /// Reads the records and the footer. A wrong checksum only adds to `faults`, but an undecodable message ends the
+    /// read.
     fn read_body(&mut self, body: &Bytes) {
         let mut at = 0;
         let mut digest = crc_fast::Digest::new(CrcAlgorithm::Crc64Xz);

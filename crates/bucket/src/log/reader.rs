@@ -183,6 +183,7 @@ impl ObjectLog {
                 let permit = budget.acquire(decoded_bytes).await;
                 async move {
                     let (source, bytes, _stored_permit) = fetched?;
+                    // Fetches the object once more if it is invalid.
                     let (file, data_key) = log.decode_fetched(&source, bytes).await?;
                     Ok::<_, ReadError>(ReadObject { key: source.key(), file, data_key, decoded_bytes, permit })
                 }

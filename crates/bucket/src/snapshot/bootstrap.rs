@@ -76,6 +76,7 @@ fn meta(cluster_id: &str, created_at: UnixMillis) -> Result<ChunkMeta, FormatErr
 /// without its intended initial data.
 pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
     let bucket = &**log.bucket();
+    // A lone bootstrap chunk from an interrupted start is `File`. A snapshot or any other chunk makes it `Log`.
     let existing = existing_log(log).await?;
     if existing == ExistingLog::Log {
         // `cluster.json` was lost. The file is irrelevant, and may be large or damaged by now, so do not read it.

@@ -174,6 +174,7 @@ pub(crate) fn read_parts(
             let part_reader = part_reader.clone();
             // Spawned, because the stream is not polled while the consumer processes a part.
             let decoded = netsy_runtime::spawn(async move {
+                // Fetches the part once more if it is invalid.
                 let part = part_reader.decode_fetched(number, fetched?).await;
                 part.map(|part| (part, permit))
             });

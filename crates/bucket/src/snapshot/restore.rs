@@ -97,6 +97,8 @@ fn restore_boxed<'a>(
     Box::pin(follow_paths(log, sink))
 }
 
+/// Restores into `sink`, and tries another path if an object is missing or damaged. The log must reach the newest
+/// listed snapshot (`path.reach`), even if the path starts at an older one.
 async fn follow_paths(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Restored, RestoreError> {
     let mut search = Search::new(log);
     let mut followed: Option<RestorePath> = None;
@@ -209,6 +211,7 @@ pub async fn catch_up(
                 return Ok(CaughtUp::End(from));
             }
             Err(RestoreError::Read(error)) => {
+                // The next round avoids a damaged object, or one that was missing twice. A storage error is returned.
                 bad_objects.record_failed_read(error)?;
             }
             Err(error) => return Err(error),

@@ -365,6 +365,8 @@ fn aborted(index: LogIndex, error: &tokio::task::JoinError) -> WriteError {
     WriteError::Rows { index, reason: format!("an upload was aborted: {error}") }
 }
 
+/// Uploads a part, or adopts a stored part with the same name and rows. With a data key, the name and the returned
+/// `sha256` are an HMAC of the part's SHA-256.
 async fn upload(
     bucket: &KeyedBucket,
     index: LogIndex,

@@ -233,6 +233,7 @@ async fn write_segment(
     let last = seq_of(chunks.last());
     let key = layout::segment(first, last);
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
+    // Reads the chunk after the run, to make sure that the run does not end in a void seal.
     check_continues(log, &infos).await?;
 
     let data_key = match log.bucket().keyring().zip(data_key) {

@@ -172,6 +172,7 @@ impl Verifier {
             while let Some(piece) = pieces.next().await {
                 let piece = piece?;
                 point.follow(&piece)?;
+                // Compares with `tail` only if the piece ends at `tail`'s chunk.
                 check_position(&piece.key, point, tail)?;
                 self.log_cursor = Some(point);
             }

@@ -125,6 +125,7 @@ pub(super) fn compare(
         if index != applied + 1 {
             break;
         }
+        // `Unknown` may change keys, users or roles. It is reflected only if its request would change nothing.
         let is_reflected = match effect {
             Effect::None => true,
             Effect::Creates(item) => {

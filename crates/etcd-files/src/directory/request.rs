@@ -133,6 +133,7 @@ impl Auth {
             })
     }
 
+    /// Whether the request would leave the auth state as it is, because it would fail or is already in effect.
     /// `None` if it is no auth request.
     fn is_unchanged_by(&self, request: &RaftRequest) -> Option<bool> {
         let is_user = |names: &Names| self.users.contains_key(&names.subject);

@@ -103,6 +103,8 @@ impl Wal {
         Ok(wal)
     }
 
+    /// Applies the records of one WAL file. Only the last file may end in a truncated or torn record, which is dropped.
+    /// A record counts as torn if its part of some disk sector is all zeros.
     fn read_file(&mut self, mut file: impl Read, size: u64, is_last: bool, after: u64) -> io::Result<()> {
         let mut offset = 0;
         while offset + LENGTH_BYTES <= size {

@@ -93,6 +93,7 @@ async fn from_chain(variables: Variables, builder: &AmazonS3Builder, wire: &Wire
                 let why = format!("the target has no credentials: set {}", variables.name("AWS_ACCESS_KEY_ID"));
                 return Err(BucketError::refused("open", "", why));
             }
+            // Without the feature `aws-profile`, `sdk_chain` always fails.
             Variables::Standard if cfg!(feature = "aws-profile") || metadata_disabled(variables) => {
                 let why = "without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies";
                 return sdk_chain(variables, why, Some(bucket_region), wire).await;

@@ -79,6 +79,7 @@ impl AwsKms {
         AwsAuthorizer::new(&credential, "kms", &self.region).try_authorize(&mut request, None)?;
 
         let response = service::send(&wire, request, &[]).await;
+        // Only a refusal drops the cached credentials, which may have been replaced.
         self.identity.forget_after(response.as_ref().err()).await;
         response
     }

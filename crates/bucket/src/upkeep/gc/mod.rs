@@ -208,9 +208,11 @@ impl GarbageCollector {
         self.ages.track(&dated);
         let retention_ms = policy.retention_ms.max(0).unsigned_abs();
         let witnesses = Witnesses { now: policy.now, store: &listing.ages, measured: &self.ages };
+        // The newest snapshot that is older than the retention, both by its date and by a second clock.
         let anchor = history_start(&dated, retention_ms, witnesses);
 
         let expired_by_age = expired(&older, anchor, retention_ms);
+        // Keeps extra recent snapshots, so that a read of a recent point replays little of the log.
         let mut expired = sparing_recent(&older, &expired_by_age);
         let mut start = anchor.map_or(Start::Unchanged, Start::ByAge);
         if let Some(limit) = self.history_bytes_max {
@@ -322,6 +324,7 @@ impl GarbageCollector {
                 continue;
             }
 
+            // The newest chunk and seals always stay here, as does a chunk whose size differs from the merged copy.
             let chunks = self.deletable(listing, segment);
             if chunks.is_empty() {
                 continue;

@@ -11,6 +11,7 @@ pub(super) const VARIABLE: &str = "AWS_ENDPOINT_URL_S3";
 
 /// Whether the cluster's data is at the variable's endpoint. `of_variable` is an error if that URL is not allowed.
 pub(super) async fn cluster_is_at_variable(of_file: &CloudBucket, of_variable: Result<CloudBucket>) -> Result<bool> {
+    // `has_cluster` fails only on a retryable error. A missing bucket or denied access counts as no cluster.
     let checked = match of_variable {
         Ok(bucket) => has_cluster(&bucket).await,
         Err(error) => Err(error),

@@ -17,6 +17,7 @@ use crate::calls::BucketMetrics;
 use crate::config::{BucketConfig, Encryption};
 use crate::credentials;
 
+/// Returns the data bucket and the control bucket.
 pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Result<Pair> {
     validate(config)?;
     // Always sent: an object without a class inherits the bucket's default, which may be a cold one.
@@ -32,6 +33,7 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     let template = builder(config, endpoint.as_deref(), &Wire::to_store(credentials::TIMEOUT, None)?);
     let once = Limits::control(config).once();
     let build = move |provider| template.clone().with_retry(once.clone()).with_credentials(provider).build();
+    // Sends nothing yet: the trial is one read, which tests new credentials after their files change.
     slot.get_or_init(|| trial(&prefix, build));
 
     let errors = &metrics.credential_errors;

@@ -23,6 +23,7 @@ use crate::variables::Variables;
 /// The AWS tools' variable for a file of additional trusted certificates.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
+/// Returns the data bucket and the control bucket.
 pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Result<Pair> {
     let mut setup = Setup::new(config)?;
     if let Some(class @ "STANDARD_IA") = setup.class.as_deref() {
@@ -56,6 +57,7 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
 
     let wire = setup.wire_for(credentials::TIMEOUT)?;
     let template = setup.plain_builder().with_retry(Limits::control(config).once()).with_http_connector(wire);
+    // Sends nothing yet: the trial is one read, which tests new credentials after their files change.
     slot.get_or_init(|| trial(&setup.prefix, move |provider| template.clone().with_credentials(provider).build()));
 
     let data = setup.bucket(Limits::data(config), &provider, setup.class.clone(), metrics)?;

@@ -88,6 +88,7 @@ pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, Trust
     }
 
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
+    // Verifies chains as usual, and also accepts a server certificate that is itself in `trusted`.
     let verifier = Verifier { chains: chains?, trusted };
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_safe_default_protocol_versions()?

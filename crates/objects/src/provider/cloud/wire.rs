@@ -159,6 +159,7 @@ impl Wire {
 
     /// Replaces a status that `object_store` would mishandle. Returns the error's `text`, which then names the original.
     fn correct_status(&self, head: &mut Parts, mut text: String, set_outcome: &dyn Fn(Outcome)) -> String {
+        // Only a client of the store itself has `metrics`.
         if self.metrics.is_some() && head.status == StatusCode::NOT_FOUND && !is_stores_404(&text) {
             // Proxies such as Traefik respond with 404 while they have no healthy backend. As a 502 it is retried, and
             // no layer above can take it for a missing object.
@@ -229,6 +230,7 @@ impl HttpService for Wire {
             }
         };
 
+        // While the retry budget is spent, `admit` waits, and fails only after `PROBE_INTERVAL_MAX`.
         if let Some(budget) = &self.budget
             && let Err(withheld) = budget.admit(&target).await
         {
@@ -310,6 +312,7 @@ impl HttpService for Wire {
 
         let body = with_timeout(body);
         if parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query) {
+            // Removes foreign keys, and turns a body that is not a listing into a 500.
             return listing_response(head, body).await;
         }
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))

@@ -202,6 +202,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
     root.ensure_dir_of(&path).map_err(not_written)?;
     let written = write_temporary(root, bytes, None).map_err(not_written)?;
 
+    // A rename that fails with `AlreadyExists` instead of replacing a file.
     let mut published = root.fs.publish(&written.path, &path);
     if matches!(&published, Err(e) if e.kind() == io::ErrorKind::NotFound)
         && let Some(dir) = path.parent()
@@ -331,6 +332,7 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
             continue;
         }
 
+        // A power loss could still undo a pending file's rename, so make it durable before listing it.
         if stat.is_pending
             && let Some(dir) = path.parent()
             && synced.insert(dir.to_path_buf())

@@ -159,6 +159,7 @@ impl Root {
     ///
     /// Fails if `storage.path` is gone or leads elsewhere, as after an unmount: objects must not end up on the disk below.
     pub fn prepare_write(&self) -> io::Result<()> {
+        // Only a store that was opened for reading has no claim.
         let Some(claim) = &self.claim else { return Ok(()) };
         let lock = self.temporary.join(".lock");
         let is_intact = || lock.exists() && self.locks.exists();
