@@ -22,6 +22,8 @@ pub async fn history(
 
 /// Visits every put and delete from the last snapshot before `since`, including that snapshot's rows. `visit` also gets
 /// the key.
+/// Returns the unbroken ranges that were read. A gap is an error only if no later snapshot leads to the end of the log,
+/// and `visit` has by then seen the earlier changes.
 pub async fn scan_changes(
     timeline: &Timeline,
     since: Option<Point>,

@@ -23,6 +23,7 @@ pub struct Verified {
 }
 
 /// Reads every snapshot and all of the log that a restore can use.
+/// Damaged or missing objects are returned in [`Verified::damage`], not as an error.
 pub async fn verify(timeline: &Timeline) -> Result<Verified> {
     check_parts(timeline).await?;
 
@@ -67,6 +68,7 @@ async fn load<T>(timeline: &Timeline, produce: impl AsyncFnOnce(Output) -> Resul
 }
 
 /// Reads each part once, and continues past damaged ones.
+/// Records the damage in `timeline` instead of failing.
 async fn check_parts(timeline: &Timeline) -> Result<()> {
     timeline.progress.begin("reading snapshots");
 

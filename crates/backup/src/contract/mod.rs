@@ -235,6 +235,8 @@ fn is_auth_enabled(contents: &Contents, users: Users) -> Result<bool, Refusal> {
 }
 
 /// Every wrapping key that opened the source opens the target.
+/// With `flags.drop_others`, only the configured wrapping keys do. If none is configured, the target is plaintext,
+/// for which an encrypted source needs `flags.decrypt`.
 fn data_key(source: &SourceFacts, target: &TargetFacts, flags: &Flags) -> Result<DataKey, Refusal> {
     let configured = &target.wrapping_keys;
     if configured.is_empty() {

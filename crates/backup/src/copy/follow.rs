@@ -122,6 +122,8 @@ struct Follower<'a> {
 }
 
 impl Follower<'_> {
+    /// Runs a full backup, reports it and returns the new head. If the cluster has left the source, fails with
+    /// `Error::Left` after copying its tail.
     /// `last` is the head after the previous run.
     async fn catch_up(
         &self,
@@ -130,6 +132,7 @@ impl Follower<'_> {
         progress: &Progress,
     ) -> Result<Head> {
         if let Some(last) = last {
+            // Writes the placeholder again only if it was deleted.
             last.reinstate().await?;
         }
         let as_of = Instant::now();
@@ -200,6 +203,7 @@ impl Follower<'_> {
             return Ok(Next::FullRun);
         }
         let saved_replication = head.details.replication;
+        // Fails if the source holds another cluster. Otherwise updates `head.details` from the source.
         head.adopt_identity(&source)?;
         let Some(saved) = head.state.clone() else { return Ok(Next::FullRun) };
         let mut copier = Copier::new(&source, head.target().clone());
@@ -260,6 +264,7 @@ impl Follower<'_> {
 
         // A full target fails the merge, and needs the expiry all the more.
         let merged = upkeep::merge_chunks(&mut copier, &backup).await;
+        // `upkeep::run` also copies lost objects again, and a newer snapshot if one is due.
         if let Some(first) = upkeep::run(&mut copier, head).await? {
             (self.report)(Followed::Expired(first));
         }

@@ -33,6 +33,7 @@ pub(super) struct Head {
 impl Head {
     /// Reads the backup of `source` in `target`, or starts one if that is empty. `retention` applies only to a new one.
     pub(super) async fn claim(source: &Timeline, target: KeyedBucket, retention: Option<Retention>) -> Result<Self> {
+        // Refuses a source without encryption if a wrapping key is configured.
         plaintext::check_source(source).await?;
 
         // The backup is read back with its own copies of the data keys.
@@ -75,6 +76,7 @@ impl Head {
         if has_other_origin {
             return Err(head.other_history(source));
         }
+        // Also fails if the source has another cluster ID or identity than the backup.
         head.adopt_identity(source)?;
         Ok(head)
     }

@@ -113,6 +113,7 @@ async fn run_once(
     // A bucket that its cluster has left may be older than the backup.
     if source.moved_to().is_none() {
         let name = head.get_mut().target().describe();
+        // Copies lost objects again, and a newer snapshot if one is due. Then expires old points.
         let upkeep = upkeep::run(&mut copier, &head).await;
         done.expired_before = match (upkeep, done.copied.describe_gap()) {
             // No later run would report the gap.
@@ -144,12 +145,14 @@ async fn catch_up<'a>(
 ) -> Result<(BackedUp, Copier<'a>)> {
     let mut copier = Copier::listing(source, head.target().clone()).await?;
     copier.source_seal = head.source_seal;
+    // `Some` only if the cluster has left this source, and the backup already extends beyond the source's end.
     if let Some(done) = gap::fill(&mut copier, head).await? {
         return Ok((done, copier));
     }
     let mut run = Run { copier, head, done: BackedUp::default() };
 
     let backup = run.head.timeline(&source.progress);
+    // `recover_from` succeeds only if another attempt may get further, so this loop and the next are retries.
     loop {
         match run.repair(&backup, verification).await {
             Err(Error::Read(error)) => run.copier.recover_from(error).await?,

@@ -154,6 +154,8 @@ async fn copy_lost_log(
 }
 
 impl Run<'_, '_> {
+    /// Reads back the objects that `verification` selects, and replaces damaged ones with the source's. Such damage is
+    /// no error: it is counted in `self.done`.
     /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
     pub(super) async fn repair(&mut self, backup: &Timeline, verification: Verification) -> Result<()> {
         if self.head.state.is_none() {

@@ -81,6 +81,7 @@ pub(super) async fn expire(
     let source_time = state.taken_at.max(source.vouches_until(source_end).unwrap_or(UnixMillis(0)));
     let measured = head.lock().await.upkeep.ages.clone();
     let witnesses = Witnesses { now: source_time.min(now()), store: &StoreAges::of(&objects), measured: &measured };
+    // The snapshot that becomes the backup's beginning. `delete_before` reads it back before it deletes anything.
     let start_index = history_start(&candidates, retention_ms, witnesses);
     let Some(first) = bases().find(|base| Some(base.last_index) == start_index) else { return Ok(None) };
 

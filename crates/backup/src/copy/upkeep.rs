@@ -74,6 +74,7 @@ async fn refresh_snapshot(copier: &mut Copier<'_>, backup: &Timeline, retention:
 /// Replaces chunks by the segments that the source has merged them into. A follower copies every chunk before that.
 pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> Result<()> {
     let Some(state) = &backup.backup else { return Ok(()) };
+    // Lists only the chunks after `FIRST_SEAL_MAX`, so the first seal is never deleted.
     let backup_chunks = backup.log.list_chunks(FIRST_SEAL_MAX).await?.chunks;
     let segments = copier.source.log.list(ChunkSeq(0)).await?.segments;
 

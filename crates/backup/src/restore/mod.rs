@@ -92,6 +92,7 @@ impl Target {
         let Prepared { source, plan, mut state, later_records, .. } = prepared;
         users::apply(&plan, &mut state, later_records);
 
+        // Writes the placeholder that keeps nodes from starting, and deletes what an earlier restore wrote.
         self.claim(&plan.cluster_id).await?;
         hold::point("restore.claimed").await;
         if let DataKey::OfSource(shared) = &plan.data_key
@@ -150,6 +151,8 @@ impl Target {
         Ok(ProcessId { node_id, incarnation: Incarnation(random()?), session: Session(random()?) })
     }
 
+    /// Scans the source again at the planned point, and uploads the rewritten rows as a snapshot. Returns the log point
+    /// that the snapshot covers, and the uncompressed size of its rows.
     async fn write_snapshot(
         &self,
         source: &RestoreSource,

@@ -66,11 +66,13 @@ impl RestoreSource {
 
     async fn of_timeline(mut timeline: Timeline, flags: &Flags) -> Result<Self> {
         if !flags.allow_incomplete && flags.point == Point::Latest {
+            // Fails if no object records the end of the log, as in a partial copy without `cluster.json`.
             timeline.require_known_end()?;
         }
         if flags.allow_stale {
             timeline.allow_stale();
         }
+        // Fails only for the latest state of a bucket that its cluster has left, unless stale states are allowed.
         timeline.require_current(flags.point)?;
 
         let currency = if timeline.is_backup() {

@@ -29,6 +29,8 @@ enum Extent {
 }
 
 impl Timeline {
+    /// The last entry that was written at or before `time`. Fails if wrong clocks make that ambiguous, if `time` is
+    /// outside the history, or if the log may lack writes before `time` and stale states are not allowed.
     pub(super) async fn last_entry_at(&self, time: UnixMillis) -> Result<LogIndex> {
         self.progress.begin("finding the time");
         let mut extent = Extent::NearTime;
@@ -48,6 +50,7 @@ impl Timeline {
                 if time <= complete_until || self.allows_stale {
                     return Ok(index);
                 }
+                // Only chooses the error: `Moved` instead of `Stale` if the cluster has left this bucket.
                 self.require_current(Point::Latest)?;
                 Err(Error::Stale { name: self.name(), time, end, complete_until })
             }
@@ -57,6 +60,7 @@ impl Timeline {
         }
     }
 
+    /// Reads the log, and groups its entries into alternating runs before and after `time`.
     /// Also returns a gap that interrupts the entries before the time.
     async fn read_crossings(
         &self,
@@ -280,6 +284,8 @@ impl Crossings {
         self.current.cut = None;
     }
 
+    /// Chooses the entry at which the log crosses the time. Unless exactly one crossing fits, the result is
+    /// `Ambiguous`, or `Missing` if no crossing has an available state.
     fn cut(self, now: UnixMillis) -> Cut {
         let is_past = self.is_past();
         let Self { time, earlier: mut all, mut current, .. } = self;

@@ -131,6 +131,7 @@ impl Timeline {
                     snapshots.clear();
                     missing_key = Some(error);
                 }
+                // Records a damaged manifest and leaves its snapshot out. Fails if the store itself is the problem.
                 Err(error) => _ = self.record_failed_read(error)?,
             }
         }

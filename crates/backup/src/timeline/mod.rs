@@ -82,6 +82,8 @@ impl Timeline {
     }
 
     /// Lists nothing, as long as `cluster.json` is readable.
+    /// Unlike [`Self::open`], does not check that the log reaches its recorded end. If `cluster.json` is missing or
+    /// damaged, takes the cluster ID from the newest readable chunk.
     pub(crate) async fn open_unchecked(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let unusable = |reason: &str| Err(Error::unusable(bucket.describe(), reason));
 
@@ -265,6 +267,7 @@ impl Timeline {
             if first.revision <= Revision(1) {
                 copy = self.read_past_copy(copy, plan.objects, start_of(base).last_index).await?;
             }
+            // Removes the points within such a copy. Any other range stays as it is.
             ranges.push(copy.narrow(Range { first, last }));
         }
         Ok(ranges)

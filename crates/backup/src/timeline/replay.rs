@@ -206,6 +206,8 @@ impl Timeline {
                 (done, _) => return done.map(|()| Some(replayed)),
             };
 
+            // Gives up once a second listing has the same gap. Later listings omit a damaged object, and a store's
+            // failure is returned as an error.
             if self.record_failed_read(obstacle.clone())? == Next::GiveUp {
                 return Ok(Some(Replayed { gap: Some(obstacle), ..replayed }));
             }

@@ -79,6 +79,8 @@ impl Prepared {
         // A Pod that changes meanwhile is left to the next call.
         let mut deleted = vec![];
         for pod in find(cluster, prefix, is_blocking).await? {
+            // As with `kubectl delete`, a Pod that runs or has finalizers is only marked as terminating. It still
+            // counts as deleted.
             let put = match Exit::of(PODS, &pod.value, now()) {
                 None | Some(Exit::Pending) => continue,
                 Some(Exit::Delete) => None,

@@ -38,6 +38,8 @@ pub struct Shortfall<'a> {
 impl Prepared {
     /// Waits until each of the `workloads` has as many Pods available as it had, or until none has gained a Pod for
     /// `stall_max`. `revived` has the keys of the revived namespaces.
+    /// It also writes: it deletes and recreates the objects that such a namespace left without Pods, and deletes the
+    /// Pods that block a StatefulSet's rollout.
     pub async fn await_workloads<'a>(
         &self,
         cluster: &impl Cluster,
@@ -80,6 +82,8 @@ impl Prepared {
                     *most = shortfall.pods();
                     last_progress = Instant::now();
                 }
+                // A workload that now wants fewer Pods needs only those, but at least one. Its rollout must have
+                // finished.
                 if !shortfall.has_recovered() {
                     rollout.shortfalls.push(shortfall);
                 }

@@ -67,9 +67,11 @@ impl Prepared {
     ) -> Result<Vec<Written>> {
         let results = vec![None; self.plan.steps.len()];
         let mut writing = Writing { prepared: self, cluster, progress, results, marked: vec![], postponed: vec![] };
+        // If the plan removes objects, this may already write their deletion marks and wait for finalizers.
         writing.mark_leaving_objects().await?;
 
         progress.begin("writing");
+        // Reserves the Services' addresses and node ports in the API server's allocation bitmaps.
         allocate(cluster, self).await?;
         for (number, commit) in self.commits.commits.iter().enumerate() {
             // Only the first commit can still leave the whole plan unwritten.
@@ -202,6 +204,7 @@ impl<C: Cluster> Writing<'_, C> {
         Ok(())
     }
 
+    /// Writes the steps of one commit that have no result yet, and records their results.
     async fn commit(&mut self, number: usize, commit: &Commit, if_outdated: IfOutdated) -> Result<()> {
         let Self { prepared, cluster, progress, .. } = *self;
         if commit.needs_pause {
@@ -210,6 +213,7 @@ impl<C: Cluster> Writing<'_, C> {
 
         let mut replaced = self.unsettled(&commit.groups.concat());
         replaced.retain(|index| prepared.plan.steps[*index].is_replacement());
+        // Removes the live objects that are in the way. A step whose object cannot be removed gets its result here.
         self.dismiss_all(replaced).await?;
 
         // A server that takes only single writes gets the groups one after the other.
@@ -230,6 +234,7 @@ impl<C: Cluster> Writing<'_, C> {
             for (index, result) in indexes.into_iter().zip(written) {
                 self.results[index] = Some(result.clone());
                 if matches!(result, Written::Changed) {
+                    // Writes the step after all if the change was only the work of Kubernetes' controllers.
                     self.retry(index).await.map_err(|error| ApplyError::PartlyWritten(error.into()))?;
                 }
             }
@@ -255,6 +260,8 @@ impl<C: Cluster> Writing<'_, C> {
     }
 }
 
+/// Writes the steps in one atomic request, and returns a result for each of `indexes`. With `IfOutdated::WriteNothing`,
+/// a conflict other than an oversized value fails the call and writes nothing.
 async fn write_at_once(
     cluster: &impl Cluster,
     prepared: &Prepared,

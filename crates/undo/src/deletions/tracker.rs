@@ -152,6 +152,8 @@ impl<'a> Tracker<'a> {
         self.subject.covers(key) || self.subject.layout.path(key).is_some()
     }
 
+    /// Records a put. The put that first marks an object for deletion begins a loss, and a later put without a mark
+    /// ends that loss as revived.
     fn put(&mut self, key: &[u8], life: Life, writer: &Writer) {
         let hash = KeyHash::of(key);
         let at = life.last_written();
@@ -298,6 +300,7 @@ impl<'a> Tracker<'a> {
         }
     }
 
+    /// Whether the loss is part of normal operation, and so neither begins a deletion nor counts in one.
     /// The loss must have its container's loss as its cause, if that has set it off.
     fn is_routine(&self, loss: &Loss, has_lease: bool) -> bool {
         let layout = &self.subject.layout;

@@ -66,6 +66,7 @@ impl<'a> Declarations<'a> {
             return;
         }
 
+        // Removes what the old cluster assigned, such as finalizers, allocated addresses and a Pod's scheduled node.
         remove_assigned(path, &mut object, &stored);
         if !is_default_account(path, &object) {
             self.objects.push((path, object));

@@ -26,6 +26,7 @@ pub(crate) fn convert(object: &mut Value) {
     }
 }
 
+/// Rewrites the `spec` of a CustomResourceDefinition from v1beta1 to v1.
 fn convert_definition(spec: &mut Map<String, Value>) {
     if let Some(name) = spec.shift_remove("version") {
         spec.entry("versions").or_insert(json!([{ "name": name, "served": true, "storage": true }]));

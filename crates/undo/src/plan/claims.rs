@@ -113,6 +113,8 @@ impl<'a> ClaimReview<'a> {
         self.claims.values().filter_map(|claim| claim.volume.as_deref()).collect()
     }
 
+    /// Adds the expected claims to `review`, and fills `review.rescue`: the volumes to set to `Retain`, and the steps
+    /// that revive terminating namespaces, claims and volumes. Changes no step of the plan.
     pub(crate) fn finish(mut self, plan: &UndoPlan, losses: Option<&Losses>, review: &mut Review) {
         let mut may_hide_danger = self.has_encrypted_claims;
         for (key, claim) in &mut self.claims {

@@ -110,6 +110,8 @@ impl<'a> Side<'a> {
     }
 }
 
+/// How a revert must write the step. `None` if there is nothing to write: nothing that people declare differs, or an
+/// object that was terminating is gone or still terminating.
 fn manner(path: KeyPath<'_>, step: &Step, earlier: Option<&Side<'_>>, live: Option<&Side<'_>>) -> Option<Manner> {
     // An object that was terminating was meant to go.
     let Some(earlier) = earlier.filter(|earlier| !earlier.is_terminating()) else {

@@ -23,6 +23,8 @@ impl<'a> Kept<'a> {
         Self { request, roots: vec![], keys_by_uid: HashMap::new(), owners: HashMap::new() }
     }
 
+    /// Notes whether a live object must stay for its own sake, as every claim and volume must, and records its owners.
+    /// [`Self::finish`] exempts the keys that the operator has named.
     pub(super) fn observe(&mut self, current: &KeyValue) {
         let subject = self.request.subject;
         let key = &current.key[..];

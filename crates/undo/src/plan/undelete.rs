@@ -58,6 +58,8 @@ pub async fn plan_undelete<C: CurrentState>(
     let older = request.deletions.map(|(_, lost)| lost.older_keys()).unwrap_or_default();
     let planner = Planner::new(earlier, &request.subject.layout)?.with_older(older);
     let mut plan = cluster::compare(cluster, &scopes, planner, observe).await?;
+    // Keeps only the steps that create an absent key or revive a marked object. A key that was created again is not
+    // overwritten, and a leased key is skipped unless the operator has named it.
     undeleter.narrow(&mut plan);
 
     let mut puts = plan.wanted_puts();
@@ -67,6 +69,7 @@ pub async fn plan_undelete<C: CurrentState>(
 
     let has_objects = undeleter.selected.keys().any(|key| plan.layout.path(key).is_some());
     let (mut review, claims) = undeleter.finish(&mut plan, &values)?;
+    // Skips each Service whose address or node port is taken.
     cluster::avoid_hazards(cluster, &mut plan, &values, &mut review).await?;
     claims.finish(&plan, request.losses, &mut review);
 

@@ -65,6 +65,7 @@ pub async fn plan_revert<C: CurrentState>(
         None => Draft::read(request, earlier, has_context, source, cluster).await?,
     };
     let mut planned = draft.finish()?;
+    // Skips each Service whose address or node port is taken. Encryption keys that may be retired only add warnings.
     cluster::avoid_hazards(cluster, &mut planned.plan, &planned.values, &mut planned.review).await?;
     Ok(planned)
 }
@@ -181,6 +182,7 @@ impl<'a> Draft<'a> {
     fn finish(mut self) -> io::Result<Planned> {
         let selected = self.selected();
         let mut skips: Vec<Option<Skip>> = self.objects.iter().map(|(step, sides)| self.forbids(step, sides)).collect();
+        // `reached` has the selected objects that people declare, and whatever went with an object that returns.
         let reached = self.reached(&selected, &skips)?;
         let written: Vec<bool> = reached.iter().zip(&skips).map(|(reached, skip)| *reached && skip.is_none()).collect();
         let is_updated = |index: usize| written[index] && self.objects[index].1.manner == Some(Manner::Update);
@@ -190,6 +192,7 @@ impl<'a> Draft<'a> {
         let returning_containers = self.returning_containers(&selected, &skips);
         self.review.missing = self.missing_containers(&written);
 
+        // `expect` adds no step. It notes the workloads and claims to check after the plan is written.
         for (index, (mut step, differing)) in std::mem::take(&mut self.objects).into_iter().enumerate() {
             let is_reported = selected[index] || reached[index];
             match differing.manner {
