@@ -43,6 +43,7 @@ impl Readers {
                 let committed = progress.visible_index.max(progress.partial_through);
 
                 let mut is_first_attempt = true;
+                // `confirming` repeats the read once if it finds damage or overlaps a truncation.
                 let frame = self.confirming(|end| {
                     let mut frame = Frame::default();
                     // A second attempt holds the lock that excludes deletions.

@@ -50,6 +50,8 @@ pub(crate) fn from_schema_1(writer: &mut Writer) -> Result<(), Error> {
     })
 }
 
+/// Copies the rows of a schema 1 database into a new file, with checksums, and replaces the database with it. The
+/// result is marked as unconfirmed.
 pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
     let State { end, progress, .. } = writer.state;
     let mut restore = writer.begin_restore()?;

@@ -212,6 +212,8 @@ fn verify(conn: &Connection, path: &Path, watermark: &Watermark, cluster_id: &st
             wanted: cluster_id.to_string(),
         });
     }
+    // Fails if the database has fewer commits than the watermark recorded: SQLite silently drops those after a damaged
+    // WAL frame.
     watermark.check(&state).map_err(|detail| Error::damaged(path, detail))?;
 
     // SQLite has recovered a commit whose sync may have failed. A power loss would then end the WAL at that commit, and

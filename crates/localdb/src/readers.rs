@@ -255,6 +255,7 @@ impl Readers {
         Ok(self.search_head(conn, end, reached)?.map(|row| row.position))
     }
 
+    /// Like [`search`](Self::search), but returns the head of the row.
     fn search_head(
         &self,
         conn: &Connection,

@@ -214,6 +214,7 @@ impl Writer {
             });
         }
 
+        // After this swap, the writer has no usable connection until the caller reopens the database.
         let placeholder = Connection::open_in_memory().map_err(failed)?;
         let old = std::mem::replace(&mut self.conn, placeholder);
         old.close().map_err(|(_, e)| failed(e))?;

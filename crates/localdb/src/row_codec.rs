@@ -154,6 +154,7 @@ impl<'a> Columns<'a> {
             sub: required(5)? as u32,
         };
         let version = optional(9);
+        // A system record's value is always read.
         let value = if with_value || version == Some(Record::VERSION) { blob(12) } else { None };
         Ok(Self {
             head,

@@ -78,6 +78,7 @@ impl Readers {
         let through = self.shared().inventory.read().state.end.position;
 
         let mut end = ScanEnd::default();
+        // This already calls `each` for the cached rows. No part of the scan reads the values of keys.
         let after = self.scan_index_cache(options, &mut end, &mut each)?;
 
         let Some(plan) = self.plan(ScanOptions { after, threads: pooled.len(), ..options }, through) else {
@@ -103,6 +104,7 @@ impl Readers {
     }
 
     /// Returns the position after which the scan continues in the database.
+    /// It first calls `each` with the cached rows that still exist, if the scan starts at the beginning of the log.
     fn scan_index_cache<E: From<Error>>(
         &self,
         options: ScanOptions<'_>,
@@ -140,6 +142,7 @@ impl Readers {
         Some(Plan { first, end, range_len, ranges, threads, after_row: options.after_row })
     }
 
+    /// Calls `each` with the rows of every range, in order of position, and adds them to `end`.
     fn take_in_order<E: From<Error>>(
         &self,
         plan: &Plan<'_>,

@@ -134,6 +134,7 @@ impl State {
     }
 
     /// Reads the columns that every schema version has.
+    /// It leaves `row_digest`, `commits` and `footprint` at 0.
     pub(crate) fn load_unverified(conn: &Connection, path: &Path) -> Result<Self, Error> {
         let identity = load_identity(conn, path)?;
 

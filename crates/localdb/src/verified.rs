@@ -70,6 +70,7 @@ impl Readers {
         }
 
         let mut row_ids = Vec::new();
+        // `visit_rows` verifies each row's checksum before it calls the closure.
         let visited = visit_rows(conn, first.0 as i64..=last.0 as i64, with_values, |row, checksum| {
             row_ids.push(row.head.id());
             let continues = each(row, checksum)?;
@@ -81,6 +82,7 @@ impl Readers {
         let damaged = |damage: Damage| self.damaged(damage);
         visited.map_err(|e| self.failed("reading rows from", e))?.map_err(damaged)?;
 
+        // The inventory knows which positions exist, so this finds a missing row or a deleted one that has reappeared.
         self.shared().inventory.read().check(first, last, &row_ids).map_err(damaged)?;
         Ok(last)
     }

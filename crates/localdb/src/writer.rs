@@ -156,6 +156,7 @@ impl Writer {
                 state.amend(|ledger| ledger.runs.extend(new_runs));
             }
             if !batch.delete.is_empty() {
+                // This also raises `partial_through` to the last entry that loses a row.
                 *deleted = delete_rows(conn, batch.delete, state)?;
             }
 
@@ -385,6 +386,8 @@ impl Writer {
                 Ok(value)
             }
             Err(e) => {
+                // An I/O error, corruption or a failed rollback also stops the writer. A write that SQLite cleanly
+                // rejects for lack of space does not.
                 let error = self.roll_back(doing, e);
                 if error.is_disk_full() {
                     self.checkpointer.disk_full();

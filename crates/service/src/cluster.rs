@@ -147,6 +147,7 @@ pub(crate) async fn member_update(
     let member = find(service, cx, request.id).await?;
     if let Some(node_id) = etcd_member(service, &member) {
         let update = service.node.update_member(&node_id, &request.peer_ur_ls);
+        // `change` first checks the client's certificate and confirms leadership.
         let ((), members) = change(service, cx, Rpc::MemberUpdate, update).await?;
         return Ok(Body::of(&MemberUpdateResponse { header: Some(service.header_without_revision()), members }));
     }

@@ -113,6 +113,7 @@ impl Service {
     /// The context of a request whose origin is not known yet, and whose token, if any, has yet to be verified.
     pub(crate) fn context(&self, metadata: Metadata, rpc: Rpc) -> Result<RequestContext, Status> {
         let Metadata { started, timeout, require_leader, connection, .. } = metadata;
+        // This restricts only calls that change the cluster. A client without a certificate passes.
         certificate::permit(rpc, connection.certificate.as_ref(), self.plain_clients_operate)?;
         if let Some(reason) = self.node.stall()
             && rpc.is_refused_in_stall()
@@ -180,6 +181,7 @@ impl Service {
             Box::pin(self.require_data(cx.deadline)).await?;
         }
         if !self.has_caught_up() && (request.reads_data() || request.rpc() == Rpc::Status) {
+            // This waits only in etcd mode, and at most until `STARTUP_GRACE` after the start.
             Box::pin(self.await_first_catch_up(cx.deadline)).await?;
         }
 
@@ -191,6 +193,7 @@ impl Service {
         }
 
         let migration_copies_before = self.node.migration_copies();
+        // etcd executes writes and lease calls. A linearizable read waits for etcd's revision, then runs below.
         if self.node.is_migrating()
             && let Some(response) = migration::proxy::intercept(self, cx, &request).await?
         {

@@ -69,6 +69,7 @@ pub(crate) async fn watch(
     let mut last_sent = None;
     loop {
         let is_draining = service.is_draining();
+        // A node is serving unless it is draining or stalled, even without a Primary.
         let state = if request.service.is_empty() { serving(service) } else { ServingStatus::ServiceUnknown };
         if last_sent.replace(state) != Some(state) {
             sink.send_body(Body::of(&health_response(state))).await?;

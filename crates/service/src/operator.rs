@@ -112,6 +112,8 @@ pub(crate) async fn move_bucket(
             return Err(invalid(&"this command is from an earlier release: use the nodes' release of netsy"));
         }
         let destination = Destination { number: request.number, claim, url: request.url };
+        // This only announces the claim. The cluster keeps its bucket until a voter reaches the claim through its own
+        // settings.
         until(cx.deadline, change_is_late, service.node.announce_move(destination)).await?.map_err(declined)?;
     } else {
         service.node.check_move().map_err(declined)?;

@@ -58,6 +58,7 @@ pub(crate) async fn snapshot(
     let state = until(cx.deadline, timed_out, service.node.export_state()).await?.map_err(status)?;
     // Permissions may have changed while the export waited.
     Access::Root.check(&service.node, &state.auth, &cx.caller)?;
+    // Fails while a migration from etcd is copying or is aborted.
     migration::check_serves(state.migration(), migration::copy_count(state.migration()))?;
 
     let (blobs, mut ready) = mpsc::channel(BLOBS_AHEAD);

@@ -73,6 +73,7 @@ impl Access {
                 });
                 Self::Read(compares.chain(ranges).collect())
             }
+            // The Primary checks writes in log order. Lock and election calls are checked in their nested requests.
             Request::Put(_)
             | Request::DeleteRange(_)
             | Request::Txn(_)

@@ -134,6 +134,7 @@ fn logged_name(name: &str) -> String {
     name.chars().take(LOGGED_NAME_CHARS_MAX).collect()
 }
 
+/// Converts a request to the change to propose. A plaintext password is hashed here.
 async fn change_of(service: &Service, request: Request) -> Result<AuthChange, Status> {
     let passwords = &service.authenticator.passwords;
     Ok(match request {

@@ -123,6 +123,8 @@ impl Jwt {
         }
 
         let has_private = private.is_some();
+        // Without `pub-key`, `choose` derives the public key from the private key. Without `priv-key`, tokens can only
+        // be verified.
         let keys = match method.parse() {
             Ok(algorithm @ (Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)) => {
                 let jwt = private.and_then(|secret| Self::with_secret(algorithm, &secret, ttl));

@@ -83,6 +83,8 @@ impl Tokens {
         if self.jwt.is_some() { unix_seconds() } else { netsy_runtime::boot_time().as_secs() }
     }
 
+    /// The caller that `token` names, or `None` if it is invalid or has expired. It does not check that the user still
+    /// exists or has the same password.
     fn verify_at(&self, token: &[u8], auth: &AuthState, trust: &impl Trust, now: u64) -> Option<Caller> {
         // Each use extends a simple token, but not a JWT.
         let expiry_after_use =

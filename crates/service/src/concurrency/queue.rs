@@ -99,6 +99,7 @@ impl Call<'_> {
             () = self.service.dismissing_clients() => Err(server_stopped()),
         };
 
+        // `leave` keeps the key if another call has claimed it since, or may hold the lock.
         let leave_outcome = match outcome {
             Ok(header) => match reply.send(Ok((ticket.clone(), header))) {
                 Ok(()) => return,

@@ -85,6 +85,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             }
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
+                // `is_transient` holds only for an idempotent request that failed with `Unavailable`.
                 Err(status) if StatusCause::of(&status) == StatusCause::NotPrimary || is_transient(rpc, &status) => {
                     // This node may still appear to be Primary for a moment, so pause before the retry.
                     stale_primary = service.node.identity().node_id.clone();
@@ -100,6 +101,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
                     }
                     return outcome;
                 }
+                // The request was not executed, or is idempotent.
                 ForwardOutcome::Retry => stale_primary = primary,
             }
         } else {

@@ -59,6 +59,8 @@ pub(super) fn is_transient(rpc: Rpc, status: &Status) -> bool {
     is_idempotent(rpc) && status.code == Code::Unavailable
 }
 
+/// Makes one attempt to run a request on `primary`. A physical compaction is forwarded as a logical one, and then waits
+/// until this node has deleted its own rows.
 pub(super) async fn forward_to_primary(
     service: &Service,
     cx: &RequestContext,
@@ -112,6 +114,8 @@ fn only_logical(body: Bytes) -> Result<(Bytes, Option<Revision>), Status> {
     Ok((request.encode_to_vec().into(), Some(Revision(request.revision))))
 }
 
+/// Sends the request once. A successful write returns after this node has applied it, or after [`CATCH_UP_MAX`]. An
+/// unknown outcome is retried only if the request is idempotent.
 async fn send(
     service: &Service,
     cx: &RequestContext,
@@ -184,6 +188,7 @@ async fn adopt_response(
     rest: Vec<Bytes>,
     mut reservation: Reservation,
 ) -> Result<Body, Status> {
+    // The last argument of `with_own_header` caps the header's revision, and does not replace it.
     let (begin, revision_to_await) = match rpc {
         // Operator responses have no header.
         _ if is_operator_rpc(rpc) => (begin, None),

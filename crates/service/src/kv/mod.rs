@@ -92,6 +92,7 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
         let compares = request.compare.len();
         let flow = cx.flow();
         let (read, slot) = if has_long_range(&request) {
+            // `long_read` waits for the read index if one is needed, so the read itself is serializable.
             long_read(service, cx, serializable, async move { node.read_txn_reserved(&request, true, flow).await })
                 .boxed()
                 .await?

@@ -59,6 +59,7 @@ async fn send_slices(
     sink: &mut dyn Responses,
     observed: &mut Observed<'_>,
 ) -> Result<(), Status> {
+    // This refuses revision filters, and any explicit sort order other than ascending by key.
     check(&request)?;
     if request.serializable {
         service.require_data(cx.deadline).await?;
@@ -120,6 +121,7 @@ async fn send_slices(
         observed.add_response(&body);
 
         // The stream is finite, so a graceful stop waits for it, as for a Range.
+        // A compaction fails the stream only once its revision has been compacted for `COMPACTED_MAX`.
         let mut sending = sink.send_body(body);
         loop {
             tokio::select! {

@@ -31,6 +31,7 @@ pub(crate) async fn keep_alive(
     requests: &mut dyn Requests,
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
+    // This also resolves when the node stalls.
     let mut draining = pin!(service.dismissing_clients());
     let mut leaderless = pin!(service.node.leader_lost());
     let mut renewals = FuturesOrdered::new();

@@ -197,6 +197,8 @@ impl Member {
         tokio::time::timeout(limit, call).await.map_err(late)?
     }
 
+    /// Sends one request, and returns the stream of its responses. A `NotRun` or `Unknown` failure retires this
+    /// connection.
     fn start<Q: Message + 'static, M: Message + Default + 'static>(
         &self,
         rpc: Rpc,

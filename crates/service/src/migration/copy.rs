@@ -51,6 +51,7 @@ impl Follower<'_> {
         }
     }
 
+    /// Copies a snapshot of etcd, replays the changes that `spool` has recorded meanwhile, and enters `Following`.
     async fn copy_and_replay(&self, record: &Arc<Migration>, spool: &Spool) -> Result<(), MigrationError> {
         let (mut image, file) = self.download().await?;
         self.shared.report("copy", Ok(()));

@@ -63,6 +63,7 @@ impl Follower<'_> {
 
     /// Freezes etcd, and returns the steps that complete the copy and end the migration.
     async fn fence(&self, member: &Member, fencing: &Arc<Migration>) -> Result<Vec<Step>, MigrationError> {
+        // The fence is a CORRUPT alarm. etcd then refuses writes, but still serves reads and renews leases.
         member.set_fence(fencing.fence(), AlarmAction::Activate).await?;
         let revision = self.etcd.revision(member, 0).await?;
 

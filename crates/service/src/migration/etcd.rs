@@ -106,6 +106,7 @@ impl Etcd {
                 header.revision
             );
             member.retire();
+            // This makes the follower abort the migration.
             self.behind.send_replace(Some(why.clone()));
             return Err(Failure::NotRun(why));
         }

@@ -42,6 +42,7 @@ pub(crate) async fn run(service: Arc<Service>) {
 
     let lead_while_primary = async {
         loop {
+            // Every state but `Done` is pending, including `Aborted`, in which a fence may have to be lifted.
             until_record(node, Migration::is_pending).await;
             if let Some((term, ended)) = node.leadership() {
                 tokio::select! {
@@ -243,6 +244,7 @@ impl Follower<'_> {
                 ))
                 .await?;
             } else if self.has_forgotten(alarm.member_id).await {
+                // The alarm is this migration's, but from a later attempt than the record knows of.
                 return Err(MigrationError::ForgottenFence);
             }
         }

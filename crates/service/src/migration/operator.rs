@@ -64,6 +64,8 @@ pub(crate) async fn view(service: &Service, cx: &RequestContext) -> Result<Body,
     Ok(Body::of(&view))
 }
 
+/// Reports the state of the latest dry run of a cutover. With `request.start`, it first requests a new one, which runs
+/// in the background.
 pub(crate) async fn check_cutover(
     service: &Service,
     cx: &RequestContext,
@@ -94,6 +96,8 @@ pub(crate) async fn check_cutover(
     Ok(Body::of(&check))
 }
 
+/// Follows etcd, requests a cutover, or aborts, and returns the migration's view. The copy and the cutover run in the
+/// background, so success does not mean that they have completed.
 pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: MigrateRequest) -> Result<Body, Status> {
     let node = &service.node;
     let (term, _) = node.leadership().ok_or_else(|| status(Unavailable::NotPrimary.into()))?;
@@ -147,6 +151,7 @@ async fn follow(
     };
     let to = Migration { endpoints, ..to };
 
+    // This node and its peers each connect to every URL, because any of them may become Primary.
     preflight::check_everywhere(node, &to).await?;
     Ok(node.mirror(term, vec![Step::Transition { from, to }]).await?)
 }

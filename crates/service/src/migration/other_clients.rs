@@ -90,6 +90,7 @@ impl Census {
         })
     }
 
+    /// Adds the counters from one member's metrics page. Only calls of the [`SERVICES`] count.
     fn add(&mut self, page: &str) -> Result<(), PageError> {
         let id =
             page.lines().filter(|line| line.starts_with("etcd_server_id{")).find_map(|line| label(line, "server_id"));
@@ -139,6 +140,7 @@ impl Census {
         }
         let foreign =
             |census: &Self, method: &str| count(&census.started, method) - count(&census.sent_by_netsy, method);
+        // One open watch is netsy's own.
         let open = |census: &Self, method: &str| {
             count(&census.started, method) - count(&census.handled, method) - i64::from(method == "Watch")
         };

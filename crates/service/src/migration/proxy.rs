@@ -139,6 +139,8 @@ struct Proxy<'a> {
 }
 
 impl Proxy<'_> {
+    /// Returns etcd's response to a write or a lease call, or `None` if this node must execute the request. That is the
+    /// case for key reads, and for every write and lease call once this cluster has taken over.
     async fn serve(&self, request: &Request) -> Result<Option<Body>, Status> {
         let service = self.service;
         let cx = self.cx;
@@ -214,6 +216,7 @@ impl Proxy<'_> {
             catch_up(service, 0).await?;
         }
 
+        // This waits out a fence. It returns `None` after the cutover, and the caller then executes the write here.
         while let Some((record, etcd)) = self.following().await? {
             service.node.authorize_write(&self.cx.caller, &write).map_err(refused)?;
 

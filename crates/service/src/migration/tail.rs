@@ -91,6 +91,7 @@ impl Follower<'_> {
                     return Err(MigrationError::Watch(format!("etcd cancelled the watch: {}", response.cancel_reason)));
                 }
 
+                // This marks the member as trusted once its events match up to `local`. Forwarded writes wait for that.
                 check_events(self.node, &member, &response.events, local).await?;
                 batch.add(response);
                 next = if batch.is_full() { None } else { member.next(&mut responses).now_or_never() };

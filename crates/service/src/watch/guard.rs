@@ -85,6 +85,8 @@ impl<'a> Guard<'a> {
             }
         }
 
+        // The stream ends if the caller has lost any read permission, or a migration has made the keys incomplete or
+        // stale.
         if let Err(status) = self.recheck().and_then(|()| self.check_migration(&self.permitted_by.records)) {
             return Poll::Ready(Create::EndStream(status));
         }

@@ -116,6 +116,8 @@ impl<'a> Session<'a> {
     fn take_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         loop {
             if let Some(mut request) = self.held.take() {
+                // `poll_authorize` rewrites a refused create request into one that the hub rejects. An error ends the
+                // whole stream.
                 if !self.stream.takes_requests() || self.poll_authorize(cx, &mut request)?.is_pending() {
                     self.held = Some(request);
                     return Ok(());
