@@ -76,7 +76,7 @@ async fn a_store_in_the_data_directory_gets_no_all_clear() {
 async fn a_member_that_has_just_generated_its_certificate_gets_an_all_clear() {
     netsy_only!();
     let store = tempfile::tempdir().unwrap();
-    let mut server = member("solo", "https", &["--auto-tls"]);
+    let mut server = member("solo", "https", &["--auto-tls", "--peer-auto-tls"]);
     set_store(&mut server, store.path());
     server.spawn();
     await_log(&mut server, "ready to serve client requests").await;
