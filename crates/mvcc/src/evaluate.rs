@@ -135,6 +135,7 @@ fn run(
             Outcome::DeleteRange { deleted, prevs }
         }
         WriteRequest::Txn(request) => Outcome::Txn(txn::run(effects, request, values, allowance)?),
+        // If `id` is 0, the lease gets the first unused positive ID among the random `candidates`.
         WriteRequest::LeaseGrant { id, ttl_seconds, candidates, .. } => grant(effects, *id, *ttl_seconds, candidates)?,
         WriteRequest::LeaseRevoke { id } => {
             if !effects.store.lessor.contains(*id) {
@@ -144,6 +145,7 @@ fn run(
             Outcome::LeaseRevoke
         }
         WriteRequest::LeaseExpire { id, now_ms } => {
+            // Closing a timer makes later renewals go through the store, so none races with an expiry or a checkpoint.
             let expired = effects.store.lessor.close_if_expired(*id, *now_ms);
             // If the lease's keys do not fit in one entry, `expire` deletes those that fit and returns false.
             let revoked = expired && !effects.store.alarms.is_active(AlarmKind::Corrupt) && expire(effects, *id)?;

@@ -50,8 +50,10 @@ pub fn decode(bytes: Bytes) -> Result<PeerMessage, InvalidMessage> {
         | Kind::Trusted(_)
         | Kind::ElectorPromiseRequest(_) => delegation_wire::from_kind(kind, destination)?.into(),
         _ => match engine_wire::from_kind(kind)? {
+            // `Rest` is a process's request to stop and keep its vote, and `Rests` is the Primary's permission.
             Message::Leave { process } if keeps_vote => DelegationMessage::Rest(process).into(),
             Message::Left { process } if keeps_vote => DelegationMessage::Rests(process).into(),
+            // R9: the request also counts as its sender's leadership confirmation for that term.
             Message::ReadIndexAsk { id, session } if confirmed_term > 0 => {
                 PeerMessage::ConfirmingRead { id, session, term: Term(confirmed_term) }
             }

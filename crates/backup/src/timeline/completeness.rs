@@ -110,6 +110,7 @@ impl Claims {
 
         let lock_fields = lock.as_ref().map(|lock| &lock.extra);
         let lock_time = lock_fields.and_then(CompleteUntil::of).map(|complete_until| complete_until.time);
+        // A reach names an entry that was once in the object log, so a log that ends before it is incomplete.
         let reach =
             lock_fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         let has_every_write =
@@ -127,6 +128,7 @@ impl Claims {
             records_end: manifest.is_some() || reach.is_some(),
             has_every_write,
             complete_until: if has_every_write { Some(read_at) } else { lock_time },
+            // From this feature level on, the Elector records the complete-until time whenever it renews its lock.
             is_renewed: lock_time.is_some()
                 || manifest.is_some_and(|manifest| manifest.feature_level() >= CompleteUntil::LEVEL),
             usage: manifest.map(|manifest| Usage::of(manifest, lock.as_ref(), lock_time)).unwrap_or_default(),

@@ -26,14 +26,17 @@ impl Import<'_> {
             return Ok(RestoreSource::etcd_database(database));
         }
 
+        // Without a location, the restore accepts the prefix that the snapshot's cluster used as its target.
         // The import has its own checks that the earlier cluster has stopped.
         let mut source = RestoreSource::snapshot(database);
         source.facts.location = None;
         if let Some(earlier) = earlier {
+            // The snapshot stays the source, and inherits that cluster's encryption and replication settings.
             source.replace(self.keys.attach(self.open_earlier(earlier).await?), progress).await?;
         }
 
-        // The new members decide how they elect, and a cluster of several has two copies only for that reason.
+        // The new members decide how they elect. A second voting member raises `copies_min` to 2 automatically, so that
+        // value is not inherited from a cluster of several.
         let had_several_members = source.had_several_members();
         if let Some(replication) = &mut source.facts.replication {
             replication.voters_elect = None;

@@ -276,6 +276,8 @@ impl Join {
 
     /// A process that has only the name in common with a member replaces it after the loss of every machine. While another
     /// member runs, the flags must show that they are for this cluster, and not for one with the same names.
+    ///
+    /// `urls_are_set` means that `--initial-advertise-peer-urls` is set.
     async fn check_replacement(
         &self,
         replaced: &Registration,
@@ -302,6 +304,7 @@ impl Join {
         }
 
         // Without flags the process keeps the member's URL, at which it then has to listen.
+        // Its peer listeners are already bound, so a successful connection is taken to have reached this process.
         if !urls_are_set && connect(&replaced.peer_urls).await.is_some() {
             return Ok(());
         }

@@ -115,6 +115,8 @@ struct Undeleter<'a> {
 }
 
 impl<'a> Undeleter<'a> {
+    /// Selects the keys to bring back. A container is a namespace or a CRD, and a mark is a `deletionTimestamp`.
+    /// A loss begins at its mark, or else at its delete.
     fn new(request: &'a Undelete<'a>, earlier: &State) -> Self {
         let layout = &request.subject.layout;
         let all_losses = request.losses.iter().flat_map(|losses| &losses.all);

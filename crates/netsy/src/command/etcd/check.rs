@@ -41,6 +41,7 @@ pub fn settings(
     };
 
     let mut sources = super::sources()?;
+    // `args.config` defaults to NETSY_CONFIG, so a value that differs from `cluster_file` came from `--config`.
     // A member reads NETSY_CONFIG as a path, so only the flag may be a URL.
     if let Some(value) = args.config.as_ref().filter(|value| sources.cluster_file.as_ref() != Some(*value)) {
         match as_url(value) {
@@ -50,6 +51,7 @@ pub fn settings(
     }
 
     let settings = Settings::read(flags, &sources, warnings)?;
+    // The default means that no certificates are in use yet, so all existing files are read.
     let mut next = next_start::of(&settings, &Certificates::load(&settings, &Certificates::default())?);
     let Settings { flags, member, cluster, .. } = settings;
     // The default is relative to the working directory, which need not be the member's.

@@ -139,6 +139,7 @@ async fn check_redundancy(
     let database = registration.incarnation;
 
     // Where only the bucket commits, a trial restore must reach the last entry that this node knew to be committed.
+    // This branch is skipped while the manifest names a node whose log a recovery kept.
     if bucket_has_all(&manifest) {
         let committed = CommitMark::read(&config.data_dir, database).unwrap_or_default();
         let bucket_damage = try_restore(log, committed).await?;

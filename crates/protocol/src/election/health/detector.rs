@@ -364,7 +364,7 @@ impl HealthHandler<'_> {
             });
         }
 
-        // Busy voters respond late, so wait for the heartbeat timeout before reporting quorum loss.
+        // Busy voters respond late, so quorum loss waits for the heartbeat timeout, unless no response is outstanding.
         if !awaited.is_empty() && waited < self.config.heartbeat_timeout() {
             self.repeat_query(&awaited);
             return None;
@@ -374,7 +374,8 @@ impl HealthHandler<'_> {
         self.peers.suspicion = None;
         self.peers.quiet_until = self.now + self.config.settings.heartbeat_interval;
 
-        // Where no promise is needed and only learners run, one voter is missing.
+        // If `needed` is 0, either the node whose log was kept is missing, or only learners run.
+        // The second case is reported as one missing voter.
         let needed = if has_kept_log { needed.max(1) } else { needed };
         Some(Verdict::QuorumLost { needed, answered })
     }
