@@ -44,7 +44,8 @@ async fn hash(server: &Server) -> Result<(), tonic::Status> {
 /// Turns the balance into 9000 wherever the database files hold it.
 fn flip_balance(server: &Server) {
     let mut flipped = 0;
-    for path in ["db.sqlite3", "db.sqlite3-wal"].map(|name| directory(server).join(name)) {
+    // The WAL comes first, or a checkpoint could copy the intact page into a file that has been searched.
+    for path in ["db.sqlite3-wal", "db.sqlite3"].map(|name| directory(server).join(name)) {
         let mut bytes = fs::read(&path).expect("read");
         bytes.truncate(1 << 20);
         let file = File::options().write(true).open(&path).expect("open");
