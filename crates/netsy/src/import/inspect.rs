@@ -54,7 +54,7 @@ impl netsy_node::EtcdFiles for Directories {
     fn must_be_read(&self, has_database: bool) -> std::result::Result<bool, Box<dyn std::error::Error + Send + Sync>> {
         let found =
             fence::check(&self.data_dir).and_then(|()| inspect(&self.data_dir, self.wal_dir.as_deref(), has_database));
-        let found = found.map_err(|error| crate::in_one_line(&error.into()))?;
+        let found = found.map_err(|error| format!("{:#}", anyhow::Error::from(error)))?;
         Ok(matches!(found, Found::Unread(_)))
     }
 }
