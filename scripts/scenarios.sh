@@ -3,8 +3,8 @@
 #
 #   scripts/scenarios.sh                  the short set, against netsy
 #   scripts/scenarios.sh all              every scenario
-#   scripts/scenarios.sh NAME...          some; more arguments are passed on (--seed, --times, --keep, --nodes,
-#                                             --store seaweedfs)
+#   scripts/scenarios.sh NAME...          some; further arguments are forwarded (--seed, --times, --keep, --nodes,
+#                                         --store seaweedfs)
 #   scripts/scenarios.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/tools.sh builds it)
 #   scripts/scenarios.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/reference/benchmarks.md)
 #
