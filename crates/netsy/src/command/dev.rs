@@ -128,7 +128,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     let node_id = NodeId::new("dev-1").map_err(|e| anyhow!("{e}"))?;
     let listen = Listen { client: Some(args.listen_client), health: args.listen_health, ..Listen::new(node_id) };
     let launch = listen.prepare(cluster, &data_dir.join("node"))?;
-    run_node::run(&launch, &listen, &|started| print_welcome(started, &args.data_dir))
+    run_node::run(launch, &listen, &|started| print_welcome(started, &args.data_dir))
 }
 
 /// The cluster file's settings, with its storage replaced by the directory `store`.

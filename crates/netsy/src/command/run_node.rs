@@ -12,6 +12,7 @@ use netsy_node::{Node, StartError, failpoint, open_files};
 use netsy_objects::Buckets;
 use netsy_server::Server;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::SignalKind;
 use tokio::task::LocalSet;
@@ -105,7 +106,9 @@ fn uses_crashfs() -> anyhow::Result<bool> {
 
 /// Runs a node. Returns `Ok` once it has stopped gracefully.
 /// If `command.stop_always_succeeds()`, a stop during startup or with an incomplete drain also returns `Ok`.
-pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Started) + Sync)) -> anyhow::Result<()> {
+pub fn run(launch: Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Started) + Sync)) -> anyhow::Result<()> {
+    let launch = Launch { executable: executable(), ..launch };
+
     // The database holds all keys and values, so every file created from here on, including SQLite's, is private.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     open_files::raise_limit();
@@ -125,7 +128,7 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
         let traces = Traces::start(&launch.cluster.cluster_id, command.name())?;
 
         // A command may spawn local tasks.
-        let ended = LocalSet::new().run_until(until_end(launch, command, &Process { welcome })).await;
+        let ended = LocalSet::new().run_until(until_end(&launch, command, &Process { welcome })).await;
         if let Some(traces) = traces {
             traces.finish().await;
         }
@@ -135,6 +138,18 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     // Threads that are blocked on a hung store must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
+}
+
+/// The path by which this process was started. Links stay unresolved, because an upgrade may point one elsewhere.
+fn executable() -> Option<PathBuf> {
+    let resolved = std::env::current_exe().ok()?;
+    let name = PathBuf::from(std::env::args_os().next()?);
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+
+    let in_search_path = std::env::split_paths(&search_path).map(|directory| directory.join(&name));
+    let mut candidates = std::iter::once(name.clone()).chain(in_search_path);
+    let as_started = candidates.find(|path| path.canonicalize().is_ok_and(|target| target == resolved));
+    Some(as_started.unwrap_or(resolved))
 }
 
 /// Of Tokio's threads, only the workers park. The name tells them from the blocking pool in `ps` and in profiles.

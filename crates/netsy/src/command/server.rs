@@ -245,7 +245,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         read_settings,
         ..listen.prepare(loaded.config, &args.data_dir)?
     };
-    run_node::run(&launch, &listen, &|_| {})
+    run_node::run(launch, &listen, &|_| {})
 }
 
 #[cfg(test)]

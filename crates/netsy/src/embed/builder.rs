@@ -99,7 +99,6 @@ impl Builder {
             feature_level_max: self.feature_level_max,
             resume_cluster: self.resume_cluster,
             is_embedded: true,
-            executable: None,
             ..launch
         };
         host::start(launch, listen).await

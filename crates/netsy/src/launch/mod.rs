@@ -67,7 +67,7 @@ impl Launch {
             gateway: GatewayOptions::default(),
             is_embedded: false,
             read_settings: None,
-            executable: executable(),
+            executable: None,
         })
     }
 
@@ -109,18 +109,6 @@ fn endpoints(listeners: &[ListenAddress], tls: Option<&Tls>) -> anyhow::Result<V
         Ok(Endpoint { address: address.clone(), security })
     };
     listeners.iter().map(endpoint).collect()
-}
-
-/// The path by which this process was started. Links stay unresolved, because an upgrade may point one elsewhere.
-fn executable() -> Option<PathBuf> {
-    let resolved = std::env::current_exe().ok()?;
-    let name = PathBuf::from(std::env::args_os().next()?);
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
-
-    let in_search_path = std::env::split_paths(&search_path).map(|directory| directory.join(&name));
-    let mut candidates = std::iter::once(name.clone()).chain(in_search_path);
-    let as_started = candidates.find(|path| path.canonicalize().is_ok_and(|target| target == resolved));
-    Some(as_started.unwrap_or(resolved))
 }
 
 /// What differs between netsy's own configuration and etcd's.

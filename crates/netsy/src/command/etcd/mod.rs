@@ -93,7 +93,7 @@ pub fn run(arguments: &[OsString], cli: &clap::Command) -> anyhow::Result<()> {
         },
         ..launch
     };
-    run_node::run(&launch, &mode, &|_| {})
+    run_node::run(launch, &mode, &|_| {})
 }
 
 pub fn sources() -> anyhow::Result<Sources> {
