@@ -127,7 +127,8 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     cluster.storage.extra_latency = run_node::store_latency_from_environment()?;
     let node_id = NodeId::new("dev-1").map_err(|e| anyhow!("{e}"))?;
     let listen = Listen { client: Some(args.listen_client), health: args.listen_health, ..Listen::new(node_id) };
-    let launch = listen.prepare(cluster, &data_dir.join("node"))?;
+    let start = listen.next_start(&cluster, &data_dir.join("node"));
+    let launch = listen.prepare(cluster, start)?;
     run_node::run(launch, &listen, &|started| print_welcome(started, &args.data_dir))
 }
 

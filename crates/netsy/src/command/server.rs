@@ -235,7 +235,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         return say(&format!("the configuration of node {node_id} is valid\n"));
     }
 
-    let read_settings = settings_reader(args.cluster, args.auth, &options, configured_storage, start);
+    let read_settings = settings_reader(args.cluster, args.auth, &options, configured_storage, start.clone());
     loaded.config.clear_nospace = loaded.config.clear_nospace.or(Some(true));
     let launch = Launch {
         feature_level_max,
@@ -243,7 +243,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         peers,
         options,
         read_settings,
-        ..listen.prepare(loaded.config, &args.data_dir)?
+        ..listen.prepare(loaded.config, start)?
     };
     run_node::run(launch, &listen, &|_| {})
 }

@@ -93,8 +93,8 @@ impl Builder {
             tracing::warn!(event = "config_warning", "{warning}");
         }
 
-        let launch =
-            listen.prepare(self.loaded.config, &self.data_dir).map_err(|error| Error::Start(error.to_string()))?;
+        let start = listen.next_start(&self.loaded.config, &self.data_dir);
+        let launch = listen.prepare(self.loaded.config, start).map_err(|error| Error::Start(error.to_string()))?;
         let launch = Launch {
             feature_level_max: self.feature_level_max,
             resume_cluster: self.resume_cluster,

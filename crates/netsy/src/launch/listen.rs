@@ -43,9 +43,9 @@ impl Listen {
         }
     }
 
-    /// Prepares the start of this node.
-    pub fn prepare(&self, cluster: ClusterConfig, data_dir: &Path) -> anyhow::Result<Launch> {
-        let prepared = netsy_node::prepare(self.next_start(&cluster, data_dir))?;
+    /// Prepares the `start` of this node, which comes from [`next_start`](Self::next_start).
+    pub fn prepare(&self, cluster: ClusterConfig, start: NextStart) -> anyhow::Result<Launch> {
+        let prepared = netsy_node::prepare(start)?;
         Launch::new(cluster, prepared, self.tls.as_ref().map(|tls| Tls::Netsy(tls.clients())).as_ref())
     }
 
