@@ -69,6 +69,10 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     if args.live {
         return config_live::run(&config, Some(&next_start));
     }
+    // With `--live`, the step for etcd's files tests this.
+    if is_etcd_mode && let Some(data_dir) = &next_start.data_dir {
+        crate::import::check_fence(data_dir)?;
+    }
     // Rehearses only the settings, certificates and log files of a start, without contacting the store.
     rehearsal::check(&next_start, Depth::Files)?;
     logs::config_warnings(config.storage.endpoint_warning().as_slice());

@@ -55,9 +55,7 @@ pub fn settings(
     let mut next = next_start::of(&settings, &Certificates::load(&settings, &Certificates::default())?);
     let Settings { flags, member, cluster, .. } = settings;
     // The default is relative to the working directory, which need not be the member's.
-    if flags.is_set("data-dir") {
-        crate::import::check_fence(&member.data_dir)?;
-    } else {
+    if !flags.is_set("data-dir") {
         next.data_dir = None;
     }
     // Checks the `--initial-*` flags, unless the data directory may hold netsy's or etcd's data.
