@@ -96,7 +96,9 @@ pub use {
     cluster::peers::token_keys::{TokenKey, TokenKeys},
     error::{ChangeError, RequestError},
     host::observation::Observation,
-    lifecycle::prepare::{EtcdFiles, NextStart, Prepared, Quotas, Side, StepFailure, check_start, prepare},
+    lifecycle::prepare::{
+        EtcdFiles, NextStart, Prepared, Quotas, Side, StepFailure, check_log_file, check_start, prepare,
+    },
     lifecycle::rehearsal::{SettingsReader, StartSettings},
     lifecycle::start::ask_members::ask_members,
     membership::recover::RECOVERY_WARNING,

@@ -42,10 +42,8 @@ pub fn start(flags: &Flags, args: &LogArgs) -> anyhow::Result<()> {
     if outputs.iter().all(|output| is_stderr(output)) {
         return logs::start(args);
     }
-    let failed = |output: &str| {
-        format!("--log-outputs {output:?} must be a file that this user may write, in an existing directory")
-    };
-    let files = outputs.iter().map(|output| open(output).with_context(|| failed(output)));
+    files(flags).iter().try_for_each(|file| netsy_node::check_log_file(file))?;
+    let files = outputs.iter().map(|output| open(output).with_context(|| format!("--log-outputs {output:?}")));
     let outputs = Outputs(files.collect::<anyhow::Result<_>>()?);
     logs::start_to(args, logs::Style::PLAIN, logs::queue_to(outputs))
 }

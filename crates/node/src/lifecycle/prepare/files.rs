@@ -2,9 +2,10 @@
 //!
 //! Permissions are tested without opening a file. Closing any descriptor of a database would release SQLite's locks on it.
 
-use super::{NextStart, Predecessor, StepResult};
+use super::{NextStart, Predecessor, StepFailure, StepResult};
 use crate::cluster::manifest::cache::ClusterCache;
 use crate::host::blocking;
+use crate::telemetry::rehearsals::Step;
 use netsy_localdb::LocalDb;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
@@ -39,16 +40,19 @@ pub(super) fn check_certificates(next: &NextStart, predecessor: &Predecessor) ->
 }
 
 pub(super) fn check_log_files(next: &NextStart, _: &Predecessor) -> StepResult {
-    for file in &next.log_files {
-        if file.exists() {
-            check_file(file, Access::WRITE_OK, "write")?;
-        } else {
-            // Opening a link that leads nowhere creates its target.
-            let target = file.read_link().map_or_else(|_| file.clone(), |target| file.with_file_name(target));
-            check_directory_of(&target)?;
-        }
-    }
-    Ok(())
+    Ok(next.log_files.iter().try_for_each(|file| check_log_file(file))?)
+}
+
+/// Fails unless this process may write or create `file`. Blocks.
+pub fn check_log_file(file: &Path) -> Result<(), StepFailure> {
+    let checked = if file.exists() {
+        check_file(file, Access::WRITE_OK, "write")
+    } else {
+        // Opening a link that leads nowhere creates its target.
+        let target = file.read_link().map_or_else(|_| file.to_owned(), |target| file.with_file_name(target));
+        check_directory_of(&target)
+    };
+    checked.map_err(|denied| StepFailure::new(Step::LogFiles, format!("--log-outputs: {denied}")))
 }
 
 pub(super) fn check_data_directory(next: &NextStart, predecessor: &Predecessor) -> StepResult {

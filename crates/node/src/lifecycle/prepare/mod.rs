@@ -14,6 +14,7 @@ mod next_start;
 mod quotas;
 
 pub(super) use files::check_executable;
+pub use files::check_log_file;
 pub use next_start::{EtcdFiles, NextStart, Quotas, Side};
 
 use crate::handle::Node;

@@ -136,7 +136,7 @@ async fn the_check_of_the_settings_refuses_what_a_member_exits_with() {
     let mistakes: [(&[&str], Variable, &str); 10] = [
         (&["--log-level=loud"], None, "--log-level"),
         (&["--log-format=xml"], None, "--log-format"),
-        (&["--log-outputs=/absent/log"], None, "/absent/log"),
+        (&["--log-outputs=/absent/log"], None, "--log-outputs: the directory of /absent/log"),
         (&["--max-concurrent-streams=99999999999"], None, "max-concurrent-streams"),
         (&["--initial-cluster=other=http://127.0.0.1:1"], None, "does not list --name"),
         (&["--initial-cluster=solo=http://127.0.0.1:1"], None, "give both the same URLs"),
