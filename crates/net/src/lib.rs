@@ -19,8 +19,8 @@ mod write_buffer;
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
 pub use log_rate_limit::LogRateLimit;
 pub use net::{
-    Accepts, Address, Connection, InvalidUrl, ListenAddress, Listener, Listeners, Socket, Stream, Target, Url,
-    is_dual_stack,
+    Accepts, Address, Connection, InvalidUrl, ListenAddress, ListenError, Listener, Listeners, Socket, Stream, Target,
+    Url, is_dual_stack,
 };
 pub use newcomers::{PendingHandshake, PendingHandshakes};
 pub use write_buffer::{WriteBuffer, WriteBufferSizes};

@@ -27,5 +27,5 @@ pub use endpoint::{Endpoint, Endpoints, Security, Tls};
 pub use gateway::GatewayOptions;
 pub use netsy_service::Options;
 pub use server::{Server, ServerConfig, ServerError};
-pub use sockets::{ListenError, Sockets, Starting};
+pub use sockets::{Sockets, Starting};
 pub use {endpoint::Http2Options, netsy_service::metrics::Latencies};

@@ -12,11 +12,10 @@ use crate::transport::connection::ConnectionLimits;
 use crate::transport::handshake::Handshake;
 use crate::transport::listener::Listening;
 use crate::transport::request_budget::RequestBudget;
-use netsy_net::{Address, Listeners};
+use netsy_net::{Address, ListenError, Listeners};
 use netsy_node::Node;
 use netsy_node::open_files::ConnectionCaps;
 use netsy_service::{Client, Limits, Options, Service};
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,13 +59,8 @@ impl Default for ServerConfig {
 #[derive(Debug, Error)]
 pub enum ServerError {
     /// An address could not be bound.
-    #[error("cannot listen on {addr}; choose another address or stop what uses it")]
-    Bind {
-        /// The address.
-        addr: SocketAddr,
-        /// The cause.
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Listen(#[from] ListenError),
     /// Two metrics have the same name, which is a bug.
     #[error("metrics: {0}")]
     Metrics(#[from] prometheus::Error),

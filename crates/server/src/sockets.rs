@@ -6,40 +6,16 @@ use crate::metrics::Metrics;
 use crate::server::{ServerError, join};
 use crate::tls::PerListener;
 use netsy_net::tls::EtcdTls;
-use netsy_net::{Address, Listener, Listeners};
+use netsy_net::{ListenError, Listener, Listeners};
 use netsy_service::metrics::Latencies;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// Time for the probes that are in flight when the node begins to serve.
 const STARTING_DRAIN: Duration = Duration::from_millis(500);
-
-/// An address cannot be listened on.
-#[derive(Debug, Error)]
-#[error("cannot listen on {address}; choose another address or stop what uses it")]
-pub struct ListenError {
-    /// The address.
-    pub address: Address,
-    /// The cause.
-    pub source: io::Error,
-}
-
-impl From<ListenError> for ServerError {
-    fn from(ListenError { address, source }: ListenError) -> Self {
-        let addr = address.socket_addr();
-        match address {
-            Address::Tcp(_) => Self::Bind { addr, source },
-            Address::Unix(_) => {
-                Self::Bind { addr, source: io::Error::new(source.kind(), format!("{address}: {source}")) }
-            }
-        }
-    }
-}
 
 /// Listeners that serve the same routes.
 pub(crate) struct Group {
@@ -53,7 +29,7 @@ impl Group {
         let mut endpoints = endpoints.to_vec();
         let mut listeners = vec![];
         for Endpoint { address, .. } in &mut endpoints {
-            let failed = |source| ListenError { address: address.clone(), source };
+            let failed = |error| ListenError { address: address.clone(), error };
             let listener = Listener::bind(address).map_err(failed)?;
             *address = listener.address().map_err(failed)?;
             listeners.push(listener);
@@ -63,7 +39,7 @@ impl Group {
 
     fn try_clone(&self) -> Result<Self, ListenError> {
         let listeners = self.listeners.as_slice().iter().zip(&self.endpoints).map(|(listener, endpoint)| {
-            listener.try_clone().map_err(|source| ListenError { address: endpoint.address.clone(), source })
+            listener.try_clone().map_err(|error| ListenError { address: endpoint.address.clone(), error })
         });
         Ok(Self { listeners: listeners.collect::<Result<_, _>>()?, endpoints: self.endpoints.clone() })
     }

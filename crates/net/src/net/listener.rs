@@ -19,6 +19,16 @@ use tokio::sync::mpsc;
 /// Connections that may wait to be accepted. The kernel lowers this to `somaxconn`.
 const BACKLOG: u32 = 4_096;
 
+/// An address cannot be listened on.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address}; choose another address or stop what uses it: {error}")]
+pub struct ListenError {
+    /// The address.
+    pub address: Address,
+    /// The cause.
+    pub error: io::Error,
+}
+
 /// A listening socket. A unix socket's file is removed when its last handle is dropped.
 #[derive(Debug)]
 pub struct Listener(Kind);

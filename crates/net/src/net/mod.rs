@@ -6,6 +6,6 @@ mod stream;
 mod url;
 
 pub use address::{Accepts, Address, ListenAddress, is_dual_stack};
-pub use listener::{Connection, Listener, Listeners};
+pub use listener::{Connection, ListenError, Listener, Listeners};
 pub use stream::{Socket, Stream};
 pub use url::{InvalidUrl, Target, Url};

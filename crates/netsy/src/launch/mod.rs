@@ -16,10 +16,10 @@ use anyhow::Context;
 use async_trait::async_trait;
 use netsy_api::ids::{ClusterIdentity, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
-use netsy_net::{Accepts, ListenAddress, Listener};
+use netsy_net::{Accepts, ListenAddress, ListenError, Listener};
 use netsy_node::{Node, NodeSettings, PeerEndpoint, Prepared, SettingsReader, StartSettings};
 use netsy_objects::Buckets;
-use netsy_server::{Endpoint, Endpoints, GatewayOptions, ListenError, Options, Security, Server, Tls};
+use netsy_server::{Endpoint, Endpoints, GatewayOptions, Options, Security, Server, Tls};
 use std::path::PathBuf;
 
 /// In the data directory: the URL of the node's bucket, for `--data-dir` of `netsy history` and its like.
@@ -90,8 +90,7 @@ impl Launch {
     /// Returns each listener for peers, with whether it serves TLS. Must be called in a Tokio runtime.
     pub fn listen_for_peers(&self) -> Result<Vec<(Listener, bool)>, ListenError> {
         let listen = |ListenAddress { address, accepts }: &ListenAddress| {
-            let listener =
-                Listener::bind(address).map_err(|source| ListenError { address: address.clone(), source })?;
+            let listener = Listener::bind(address).map_err(|error| ListenError { address: address.clone(), error })?;
             Ok((listener, *accepts == Accepts::Tls))
         };
         self.prepared.start().peers.listen.iter().map(listen).collect()

@@ -2,14 +2,13 @@
 
 use super::files::check_directory_of;
 use super::{NextStart, Predecessor, StepResult};
-use netsy_net::{Address, Listener};
+use netsy_net::{Address, ListenError, Listener};
 
 #[derive(Debug, thiserror::Error)]
-enum AddressError {
-    #[error("cannot listen on {address}; choose another address or stop what uses it: {error}")]
-    Unusable { address: Address, error: std::io::Error },
-    #[error("cannot listen on both {first} and {second}: give each listener its own address")]
-    Shared { first: Address, second: Address },
+#[error("cannot listen on both {first} and {second}: give each listener its own address")]
+struct SharedAddress {
+    first: Address,
+    second: Address,
 }
 
 pub(super) fn check(next: &NextStart, predecessor: &Predecessor) -> StepResult {
@@ -17,12 +16,12 @@ pub(super) fn check(next: &NextStart, predecessor: &Predecessor) -> StepResult {
     for listener in next.listeners() {
         let address = &listener.address;
         if let Some(first) = checked.iter().find(|first| first.conflicts_with(address)) {
-            return Err(AddressError::Shared { first: (*first).clone(), second: address.clone() }.into());
+            return Err(SharedAddress { first: (*first).clone(), second: address.clone() }.into());
         }
 
         let bound =
             if may_hold(predecessor, address) { Listener::check_valid(address) } else { Listener::check_free(address) };
-        bound.map_err(|error| AddressError::Unusable { address: address.clone(), error })?;
+        bound.map_err(|error| ListenError { address: address.clone(), error })?;
         if let Address::Unix(path) = address {
             check_directory_of(path)?;
         }
