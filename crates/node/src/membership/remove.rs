@@ -85,7 +85,7 @@ impl Node {
             return Ok(());
         }
 
-        let cannot_change_voters = || self.components.health.fault().is_some() || !self.is_primary();
+        let cannot_change_voters = || self.bucket_fault().is_some() || !self.is_primary();
         wait_until(SLOW_BUCKET_TIMEOUT, || is_taken() || cannot_change_voters()).await;
         if is_taken() { Ok(()) } else { Err(self.why_voters_stay()) }
     }
@@ -102,7 +102,7 @@ impl Node {
 
     fn why_voters_stay(&self) -> MemberError {
         let without_failure = "a change of the voters needs the bucket, and has not finished in time";
-        MemberError::VoteStays(self.components.health.fault().unwrap_or_else(|| without_failure.to_owned()))
+        MemberError::VoteStays(self.bucket_fault().unwrap_or_else(|| without_failure.to_owned()))
     }
 }
 
