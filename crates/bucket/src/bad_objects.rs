@@ -14,7 +14,7 @@ pub struct BadObjects {
 
 /// How to proceed after an object could not be read.
 #[derive(PartialEq, Eq)]
-pub enum Next {
+pub enum Workaround {
     /// Look for a path that avoids it.
     Avoid,
     /// The listing is stale: list again.
@@ -27,12 +27,12 @@ impl BadObjects {
     /// An object counts as bad only when it is found missing a second time. The first time, another node may have
     /// garbage-collected it after the listing, because another object covers it, so the caller must list again. If it
     /// is then neither listed nor covered, the log has a gap.
-    pub fn record_failed_read(&mut self, error: ReadError) -> Result<Next, ReadError> {
+    pub fn record_failed_read(&mut self, error: ReadError) -> Result<Workaround, ReadError> {
         if let ReadError::Missing { key } = &error
             && self.missing_once.insert(key.clone())
         {
             tracing::debug!(%error, "listing again to check whether the object is deleted or unreferenced");
-            return Ok(Next::Relist);
+            return Ok(Workaround::Relist);
         }
         if error.key().is_none_or(|key| self.keys.contains(key)) {
             return Err(error);
@@ -41,7 +41,7 @@ impl BadObjects {
         // The caller reports it once, however many paths are tried.
         tracing::debug!(%error, "looking for a path that avoids the object");
         self.add(error);
-        Ok(Next::Avoid)
+        Ok(Workaround::Avoid)
     }
 
     /// Records damage that is certain.

@@ -4,7 +4,7 @@ use super::head::{first_seal, hex};
 use super::plaintext;
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point};
-use crate::timeline::Next;
+use crate::timeline::RetryDecision;
 use crate::timeline::{Base, Timeline, start_of};
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_api::ids::ChunkSeq;
@@ -144,7 +144,7 @@ impl<'a> Copier<'a> {
                 return Ok(());
             }
         }
-        if self.source.record_failed_read(error.clone())? == Next::ListAgain {
+        if self.source.record_failed_read(error.clone())? == RetryDecision::ListAgain {
             return Ok(());
         }
         Err(self.source.unavailable(Point::Latest, Some(error)).await)

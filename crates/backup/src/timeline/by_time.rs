@@ -10,7 +10,7 @@
 use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
 use crate::point::{CLOCK_SKEW_MAX_MS, Moment, Point, now};
-use crate::timeline::Next;
+use crate::timeline::RetryDecision;
 use futures::TryStreamExt;
 use netsy_api::ids::{LogIndex, Revision, UnixMillis};
 use netsy_bucket::format::LogPoint;
@@ -36,7 +36,7 @@ impl Timeline {
         let mut extent = Extent::NearTime;
         let (crossings, gap) = loop {
             match self.read_crossings(&self.catalog().await?, time, extent).await {
-                Ok((_, Some(gap))) if self.record_failed_read(gap.clone())? == Next::ListAgain => {}
+                Ok((_, Some(gap))) if self.record_failed_read(gap.clone())? == RetryDecision::ListAgain => {}
                 Ok((crossings, _)) if crossings.needs_whole_log() => extent = Extent::Whole,
                 Ok((crossings, gap)) => break (crossings, gap),
                 Err(error) => _ = self.record_failed_read(error)?,

@@ -278,15 +278,15 @@ impl Timeline {
     }
 
     /// Fails if the store itself is the problem, or if listings already omit the object.
-    pub(crate) fn record_failed_read(&self, error: ReadError) -> Result<Next> {
+    pub(crate) fn record_failed_read(&self, error: ReadError) -> Result<RetryDecision> {
         let is_left_out = error.key().is_some_and(|key| self.left_out.lock().contains(key));
         match error {
             // Garbage collection can cause a gap in one listing, but not the same gap in the next.
-            ReadError::Gap { first, .. } if self.gaps.lock().insert(first) => Ok(Next::ListAgain),
-            ReadError::Gap { .. } => Ok(Next::GiveUp),
+            ReadError::Gap { first, .. } if self.gaps.lock().insert(first) => Ok(RetryDecision::ListAgain),
+            ReadError::Gap { .. } => Ok(RetryDecision::GiveUp),
             ReadError::Bad { .. } | ReadError::Missing { .. } if !is_left_out => {
                 self.bad_objects.lock().record_failed_read(error)?;
-                Ok(Next::ListAgain)
+                Ok(RetryDecision::ListAgain)
             }
             _ => Err(error.into()),
         }
@@ -321,7 +321,7 @@ impl Timeline {
 
 /// Whether another listing may lead further after a failed read.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum RetryDecision {
     ListAgain,
     GiveUp,
 }

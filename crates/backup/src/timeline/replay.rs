@@ -5,7 +5,7 @@ use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, Range};
 use crate::scan::{Batch, Output};
-use crate::timeline::Next;
+use crate::timeline::RetryDecision;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
 use netsy_api::log::Entry;
@@ -208,7 +208,7 @@ impl Timeline {
 
             // Gives up once a second listing has the same gap. Later listings omit a damaged object, and a store's
             // failure is returned as an error.
-            if self.record_failed_read(obstacle.clone())? == Next::GiveUp {
+            if self.record_failed_read(obstacle.clone())? == RetryDecision::GiveUp {
                 return Ok(Some(Replayed { gap: Some(obstacle), ..replayed }));
             }
             catalog = self.catalog().await?;

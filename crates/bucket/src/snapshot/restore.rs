@@ -4,7 +4,7 @@
 //! same state: a segment's chunks, a chunk's segment, or an older snapshot and the whole log after it. If there is no
 //! other path, the error names the object.
 
-use crate::bad_objects::{BadObjects, Next};
+use crate::bad_objects::{BadObjects, Workaround};
 use crate::control::manifest::SnapshotManifest;
 use crate::format::{ChunkInfo, LogPoint};
 use crate::log::{LogListing, ObjectLog, Source};
@@ -263,8 +263,8 @@ impl<'a> Search<'a> {
         for &index in snapshots.iter().rev() {
             let manifest = match self.manifest(index).await? {
                 Ok(manifest) => manifest,
-                Err(Next::Avoid) => continue,
-                Err(Next::Relist) => return Ok(None),
+                Err(Workaround::Avoid) => continue,
+                Err(Workaround::Relist) => return Ok(None),
             };
 
             if manifest.seq > listing.end() {
@@ -327,9 +327,9 @@ impl<'a> Search<'a> {
     }
 
     /// A snapshot's manifest, or how to proceed if it is unreadable.
-    async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Next>, RestoreError> {
+    async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Workaround>, RestoreError> {
         if self.bad_objects.keys().contains(&layout::snapshot_manifest(index)) {
-            return Ok(Err(Next::Avoid));
+            return Ok(Err(Workaround::Avoid));
         }
         if let Some(manifest) = self.manifests.get(&index) {
             return Ok(Ok(manifest.clone()));
