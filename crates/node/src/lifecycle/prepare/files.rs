@@ -106,6 +106,8 @@ fn data_directory<'a>(next: &'a NextStart, predecessor: &'a Predecessor) -> Opti
 /// Fails unless this process may create files in `directory`, and may first create that if it does not exist.
 pub(super) fn check_writable(directory: &Path) -> Result<(), Denied> {
     let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+    // With a trailing slash, a file in the directory's place would seem not to exist.
+    let absolute: PathBuf = absolute.components().collect();
     let existing = absolute.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok()).unwrap_or(&absolute);
     if !existing.is_dir() {
         return Err(Denied::NotDirectory(existing.to_owned()));

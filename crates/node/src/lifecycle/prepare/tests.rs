@@ -1,6 +1,7 @@
 use super::*;
 use netsy_localdb::{LocalDb, OpenOptions};
 use netsy_net::{Accepts, Address, ListenAddress, Listener};
+use netsy_objects::{BucketConfig, layout};
 use std::os::unix::fs::symlink;
 
 fn start_in(directory: &Path) -> NextStart {
@@ -55,6 +56,7 @@ async fn a_start_and_a_check_fail_at_the_same_step() {
         // A machine has no address that is reserved for documentation.
         (Step::Addresses, NextStart { health: tcp("203.0.113.77:0"), ..start_in(path) }),
         (Step::DataDirectory, data("file")),
+        (Step::DataDirectory, data("file/")),
         (Step::DataDirectory, data("file/below")),
         (Step::DataDirectory, data("dangling")),
         (Step::DataDirectory, data("odd")),
@@ -78,4 +80,21 @@ async fn only_a_start_needs_its_ports_and_its_lock_to_be_free() {
 
     let _open = LocalDb::open(&path.join("data"), &OpenOptions::new("c")).expect("a database");
     assert_eq!(failed_steps(start_in(path)).await, [vec![Step::DataDirectory], vec![]]);
+}
+
+/// Why a check refuses the `file` store in `directory`.
+async fn store_refusal(directory: &Path) -> String {
+    let start = NextStart { storage: Some(BucketConfig::file(directory)), ..NextStart::default() };
+    let failures = check_start(&start, Depth::Bucket).await;
+    let [StepFailure { step: Step::Bucket, error, .. }] = &failures[..] else { panic!("{failures:?}") };
+    error.clone()
+}
+
+#[tokio::test]
+async fn a_file_in_place_of_a_subdirectory_of_the_store_is_refused() {
+    let store = tempfile::tempdir().expect("a directory");
+    let log = store.path().join(layout::LOG.trim_end_matches('/'));
+    std::fs::write(&log, "").expect("a file");
+
+    assert_eq!(store_refusal(store.path()).await, format!("{} is not a directory: move it away", log.display()));
 }
