@@ -2,7 +2,8 @@ use super::*;
 use netsy_localdb::{LocalDb, OpenOptions};
 use netsy_net::{Accepts, Address, ListenAddress, Listener};
 use netsy_objects::{BucketConfig, layout};
-use std::os::unix::fs::symlink;
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 
 fn start_in(directory: &Path) -> NextStart {
     NextStart { data_dir: Some(directory.join("data")), ..NextStart::default() }
@@ -97,4 +98,43 @@ async fn a_file_in_place_of_a_subdirectory_of_the_store_is_refused() {
     std::fs::write(&log, "").expect("a file");
 
     assert_eq!(store_refusal(store.path()).await, format!("{} is not a directory: move it away", log.display()));
+}
+
+/// Runs `test` without the capability with which root ignores file permissions. Only a new thread, and those that it
+/// starts, lose it.
+fn with_permissions_enforced(test: impl AsyncFnOnce() + Send + 'static) {
+    let thread = std::thread::spawn(move || {
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+            let mut sets = capabilities(None).expect("the capabilities");
+            sets.effective.remove(CapabilitySet::DAC_OVERRIDE);
+            sets.permitted.remove(CapabilitySet::DAC_OVERRIDE);
+            set_capabilities(None, sets).expect("fewer capabilities");
+        }
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(test());
+    });
+    thread.join().expect("the test passes");
+}
+
+#[test]
+fn a_read_only_data_directory_is_refused() {
+    with_permissions_enforced(async || {
+        let directory = tempfile::tempdir().expect("a directory");
+        DirBuilder::new().mode(0o500).create(directory.path().join("data")).expect("a directory");
+
+        assert_eq!(failed_steps(start_in(directory.path())).await, [[Step::DataDirectory], [Step::DataDirectory]]);
+    });
+}
+
+#[test]
+fn a_read_only_subdirectory_of_the_store_is_refused() {
+    with_permissions_enforced(async || {
+        let store = tempfile::tempdir().expect("a directory");
+        let log = store.path().join(layout::LOG.trim_end_matches('/'));
+        DirBuilder::new().mode(0o500).create(&log).expect("a directory");
+
+        let refusal = store_refusal(store.path()).await;
+        assert!(refusal.contains(&format!("cannot read and write {}", log.display())), "{refusal}");
+    });
 }
