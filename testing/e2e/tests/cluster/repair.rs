@@ -3,7 +3,7 @@
 use crate::cluster::backup::chunk;
 use crate::cluster::metrics::{scrape, until};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, Server, eventually, netsy_only, ops, wait_for};
+use netsy_e2e::{Client, Kind, Server, eventually, netsy_only, ops, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -192,6 +192,16 @@ async fn a_node_that_cannot_repair_the_bucket_fails_its_stop_and_keeps_its_vote(
     assert_stop_repairs(server, 1).await;
 }
 
+/// Waits for the entry in which the Primary records the members, which follows the first write.
+pub async fn await_member_list(client: &Client) {
+    wait_for("the member list", async || {
+        let status = client.status().await.expect("a status");
+        // etcd's index also counts an entry for each term.
+        status.raft_applied_index - status.raft_term >= 2
+    })
+    .await;
+}
+
 /// Three voters that upload late; returns the Primary first.
 async fn three_voters() -> (Nodes, [usize; 3]) {
     let mut nodes = Nodes::new(3, LATE_UPLOADS);
@@ -205,13 +215,7 @@ async fn three_voters() -> (Nodes, [usize; 3]) {
     for number in 1..=3 {
         let client = nodes.node(number).client().await;
         assert!(client.get("k").await.is_some());
-
-        // The Primary records the members in a second entry. etcd's index also counts an entry for each term.
-        wait_for("the member list", async || {
-            let status = client.status().await.expect("a status");
-            status.raft_applied_index - status.raft_term >= 2
-        })
-        .await;
+        await_member_list(&client).await;
     }
     until(nodes.node(primary), "quorum writes", |found| found[r#"netsy_primary_write_path{path="quorum"}"#] == 1.0)
         .await;

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::cluster::etcd_mode::members::Members;
-use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest, StatusRequest};
+use crate::cluster::repair::await_member_list;
+use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest};
 use netsy_e2e::ops::put;
 use netsy_e2e::{Server, eventually};
 use netsy_harness::Process;
@@ -176,17 +177,11 @@ async fn a_killed_restore_starts_no_cluster_and_can_be_run_again() {
 /// An entry that the Primary creates after the others have stopped is never uploaded, and leaves the bucket in doubt. So this
 /// waits for the entry that records the members' starts, which follows the first write, and causes no election.
 async fn stop_when_settled(servers: &mut [Server]) {
-    let status = async |server: &Server| {
-        server.client().await.maintenance().status(StatusRequest {}).await.unwrap().into_inner()
-    };
     let mut is_leader = vec![];
     for server in &*servers {
-        let settled = netsy_e2e::retry(60, async || {
-            let status = status(server).await;
-            let has_both_entries = status.raft_applied_index - status.raft_term >= 2;
-            has_both_entries.then_some(status).ok_or("the starts are not recorded".to_owned())
-        });
-        let status = settled.await;
+        let client = server.client().await;
+        await_member_list(&client).await;
+        let status = client.status().await.unwrap();
         is_leader.push(status.leader == status.header.unwrap().member_id);
     }
 
