@@ -10,7 +10,7 @@ pub struct AuthSettings {
     /// The auth revision when authentication was last enabled. Older tokens are invalid.
     #[prost(uint64, tag = "3")]
     pub enabled_revision: u64,
-    /// Random bytes. Feature level 2 signed simple tokens with them.
+    /// Unused. Releases up to 0.6.0 stored random bytes, with which feature level 2 signed simple tokens.
     #[prost(bytes = "bytes", tag = "4")]
     pub token_key: ::prost::bytes::Bytes,
 }

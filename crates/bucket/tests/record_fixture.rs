@@ -6,6 +6,7 @@ use bytes::Bytes;
 use netsy_api::authpb::{Permission, permission};
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
+use netsy_api::record::AuthSettings;
 use netsy_api::writer::Writer;
 use netsy_bucket::control::manifest::{JsonObject, Registration};
 use netsy_bucket::control::member::Membership;
@@ -13,6 +14,7 @@ use netsy_bucket::format::{ChunkMeta, decode_chunk, encode_chunk};
 use netsy_bucket::inspect::{InspectFormat, inspect};
 use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
 use netsy_mvcc::{Store, StoreConfig};
+use prost::Message;
 use std::sync::Arc;
 
 const INLINE_PATH: &str = "tests/fixtures/chunk-v2-records.netsy";
@@ -41,7 +43,7 @@ fn encode(node: &str) -> Bytes {
         AuthChange::GrantRole { user: "app".into(), role: "writer".into() },
         AuthChange::AddRole { name: "deleted".into() },
         AuthChange::DeleteRole { name: "deleted".into() },
-        AuthChange::Enable { token_key: TOKEN_KEY.into() },
+        AuthChange::Enable,
     ];
     let mut store = Store::new(StoreConfig::default());
     let entries = changes.map(|change| {
@@ -212,8 +214,14 @@ fn the_fixtures_decode_to_their_users_and_roles() {
 
 #[test]
 fn the_encoding_of_users_and_roles_is_unchanged() {
-    let [stored, current] =
+    let [mut stored, current] =
         [fixture(GRANTS_PATH), encode("n1")].map(|bytes| decode_chunk(&bytes).expect("decode").entries);
+
+    // The fixture's last record has a token key, which this release does not write.
+    let enable = Arc::make_mut(stored.last_mut().expect("an entry"));
+    let Some(Mutation::Put { value, .. }) = enable.mutations.last_mut() else { panic!("no record") };
+    let settings = AuthSettings::decode(value.clone()).expect("the settings");
+    *value = AuthSettings { token_key: Bytes::new(), ..settings }.encode_to_vec().into();
     assert_eq!(stored, current);
 }
 

@@ -56,10 +56,6 @@ fn revoke(role: &str, key: &'static str, end: &'static str) -> AuthChange {
     AuthChange::RevokePermission { role: role.into(), key: key.into(), range_end: end.into() }
 }
 
-fn enable() -> AuthChange {
-    AuthChange::Enable { token_key: "key".into() }
-}
-
 fn alice() -> Caller {
     Caller::Certified("alice".into())
 }
@@ -67,7 +63,7 @@ fn alice() -> Caller {
 /// Authentication is enabled, and alice has all of `ROLES`, which permit nothing.
 fn enabled() -> Harness {
     let mut h = Harness::default();
-    commit(&mut h, [add_user("root"), grant_role("root", "root"), add_user("alice"), enable()]);
+    commit(&mut h, [add_user("root"), grant_role("root", "root"), add_user("alice"), AuthChange::Enable]);
     for role in ROLES {
         commit(&mut h, [AuthChange::AddRole { name: role.into() }, grant_role("alice", role)]);
     }
@@ -152,9 +148,9 @@ proptest! {
 fn invalid_changes_leave_the_state_untouched() {
     use AuthError::*;
     let mut h = Harness::default();
-    assert_eq!(evaluate(&mut h, &enable()).err(), Some(RootUserMissing));
+    assert_eq!(evaluate(&mut h, &AuthChange::Enable).err(), Some(RootUserMissing));
     commit(&mut h, [add_user("root")]);
-    assert_eq!(evaluate(&mut h, &enable()).err(), Some(RootRoleMissing));
+    assert_eq!(evaluate(&mut h, &AuthChange::Enable).err(), Some(RootRoleMissing));
 
     let mut h = enabled();
     let before = (h.store.last_index(), h.store.auth().clone());
@@ -179,7 +175,7 @@ fn invalid_changes_leave_the_state_untouched() {
     let by_alice = h.store.evaluate_auth(h.term, UnixMillis(7), &alice(), &grant_role("alice", "root"));
     assert_eq!(by_alice.err(), Some(PermissionDenied));
     // Repeating either of these succeeds without an entry.
-    commit(&mut h, [enable(), grant_role("alice", "r0")]);
+    commit(&mut h, [AuthChange::Enable, grant_role("alice", "r0")]);
     assert_eq!((h.store.last_index(), h.store.auth().clone()), before);
 }
 
@@ -192,7 +188,7 @@ fn a_token_is_valid_until_its_password_or_user_changes() {
             Err(AuthError::InvalidToken),
         ),
         (vec![AuthChange::DeleteUser { name: "alice".into() }, add_user("alice")], Err(AuthError::InvalidToken)),
-        (vec![AuthChange::Disable, enable()], Err(AuthError::InvalidToken)),
+        (vec![AuthChange::Disable, AuthChange::Enable], Err(AuthError::InvalidToken)),
     ];
     for (changes, expected) in cases {
         let mut h = enabled();
@@ -298,7 +294,7 @@ fn records_are_outside_the_key_space() {
     let mut h = Harness::default();
     h.put("auth", "v");
     let before = observe(&h);
-    for change in [add_user("root"), grant_role("root", "root"), enable(), AuthChange::Disable] {
+    for change in [add_user("root"), grant_role("root", "root"), AuthChange::Enable, AuthChange::Disable] {
         let done = evaluate(&mut h, &change).expect("a valid change");
         h.settle();
         assert!(done.entry.is_some() && done.events.is_empty());

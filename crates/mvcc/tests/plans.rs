@@ -129,7 +129,7 @@ fn the_caller_must_be_allowed_to_read_and_write_every_key() {
         grant("a", permission::Type::Readwrite),
         grant("b", permission::Type::Read),
         grant("c", permission::Type::Write),
-        AuthChange::Enable { token_key: "key".into() },
+        AuthChange::Enable,
     ] {
         h.store.evaluate_auth(h.term, UnixMillis(7), &Caller::Node, &change).unwrap();
     }

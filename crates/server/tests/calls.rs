@@ -526,7 +526,7 @@ async fn the_servers_timeout_does_not_limit_a_burst_of_logins() {
     for change in [
         AuthChange::AddUser { name: "root".into(), password_hash: Some(HASH.into()) },
         AuthChange::GrantRole { user: "root".into(), role: "root".into() },
-        AuthChange::Enable { token_key: "key".into() },
+        AuthChange::Enable,
     ] {
         server.node.change_auth(Caller::Node, change).await.unwrap().unwrap();
     }

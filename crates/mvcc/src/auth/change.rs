@@ -11,11 +11,7 @@ use prost::Message;
 /// A change to the auth state. Passwords are already hashed.
 #[derive(Clone, PartialEq)]
 pub enum AuthChange {
-    /// `token_key` must be random. This release ignores it, but a node of 0.5.0 that has not yet seen the cluster's feature
-    /// level would accept any token under an empty key.
-    Enable {
-        token_key: Bytes,
-    },
+    Enable,
     Disable,
     /// Without a hash, the user can only authenticate by certificate.
     AddUser {
@@ -66,14 +62,14 @@ impl AuthState {
         let set_user = |name: &str, user: &User| self.user_records(name, Some(user));
 
         let mut records = match change {
-            AuthChange::Enable { .. } if self.is_enabled() => return Ok(vec![]),
+            AuthChange::Enable if self.is_enabled() => return Ok(vec![]),
             AuthChange::Disable if !self.is_enabled() => return Ok(vec![]),
-            AuthChange::Enable { token_key } => {
+            AuthChange::Enable => {
                 let root = self.user(ROOT).map_err(|_| AuthError::RootUserMissing)?;
                 ensure(root.roles.iter().any(|role| role == ROOT), AuthError::RootRoleMissing)?;
                 let revision = self.revision();
                 settings =
-                    AuthSettings { enabled: true, revision, enabled_revision: revision, token_key: token_key.clone() };
+                    AuthSettings { enabled: true, revision, enabled_revision: revision, ..AuthSettings::default() };
                 vec![]
             }
             AuthChange::Disable => {

@@ -17,7 +17,6 @@ use netsy_api::etcdserverpb::{
 use netsy_mvcc::auth::{AuthChange, AuthError, ROOT};
 
 const LOGGED_NAME_CHARS_MAX: usize = 256;
-const TOKEN_KEY_BYTES: usize = 32;
 
 /// Authenticate. It needs no Primary, so that an operator can log in to recover a cluster. A node with a stale state may
 /// accept an old password, but that token is invalid wherever the change is known.
@@ -138,12 +137,7 @@ fn logged_name(name: &str) -> String {
 async fn change_of(service: &Service, request: Request) -> Result<AuthChange, Status> {
     let passwords = &service.authenticator.passwords;
     Ok(match request {
-        Request::AuthEnable(_) => {
-            let mut token_key = vec![0; TOKEN_KEY_BYTES];
-            netsy_runtime::fill_random(&mut token_key)
-                .map_err(|error| Status::internal(format!("netsy: cannot generate random bytes: {error}")))?;
-            AuthChange::Enable { token_key: token_key.into() }
-        }
+        Request::AuthEnable(_) => AuthChange::Enable,
         Request::AuthDisable(_) => AuthChange::Disable,
 
         Request::UserAdd(add) => {

@@ -170,7 +170,7 @@ mod tests {
         for change in [
             AuthChange::AddUser { name: "root".into(), password_hash: None },
             AuthChange::GrantRole { user: "root".into(), role: "root".into() },
-            AuthChange::Enable { token_key: "key".into() },
+            AuthChange::Enable,
         ] {
             store.evaluate_auth(Term(1), UnixMillis(0), &Caller::Node, &change).expect("valid");
         }
