@@ -55,7 +55,11 @@ impl LocalDb {
         dir.remove_unfinished_restores()?;
         let path = &dir.database().to_path_buf();
 
-        check_damage_marker(path)?;
+        if path.exists() {
+            refuse_if_marked_damaged(path)?
+        } else {
+            remove_damage_marker(path)?
+        }
         // The watermark is a file beside the database. It exists once netsy has committed to a database at this path.
         let watermark = Watermark::open(path)?;
         // SQLite would take an empty file for a new database and delete its write-ahead log.
@@ -155,11 +159,13 @@ impl LocalDb {
     }
 }
 
-fn check_damage_marker(database: &Path) -> Result<(), Error> {
+fn remove_damage_marker(database: &Path) -> Result<(), Error> {
     let marker = DataDir::companion(database, DAMAGE_SUFFIX);
-    if !database.exists() {
-        return files::remove_if_exists(&marker).map(drop).map_err(|e| Error::io(&marker, "removing", e));
-    }
+    files::remove_if_exists(&marker).map(drop).map_err(|e| Error::io(&marker, "removing", e))
+}
+
+fn refuse_if_marked_damaged(database: &Path) -> Result<(), Error> {
+    let marker = DataDir::companion(database, DAMAGE_SUFFIX);
     match std::fs::read(&marker) {
         Ok(detail) => Err(Error::damaged(database, String::from_utf8_lossy(&detail).replace(char::is_control, " "))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
