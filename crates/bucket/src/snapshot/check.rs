@@ -12,6 +12,9 @@ use netsy_objects::retry::list_all;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+/// A check holds at most the snapshot's size divided by this in memory, or one part.
+const READ_AHEAD_DIVISOR: u64 = 16;
+
 /// A snapshot that passed [the check](crate::snapshot), so that what it covers may be deleted.
 ///
 /// Only [`check_snapshot`] and [`write_snapshot`](super::write_snapshot) create one.
@@ -137,7 +140,8 @@ async fn check_parts(
         known.iter().flat_map(|known| &known.manifest.parts).map(|part| part.key.as_str()).collect();
     let unread = manifest.parts.iter().enumerate().filter(|(_, part)| !checked.contains(part.key.as_str()));
     let unread = unread.map(|(number, _)| number).collect();
-    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, check, load_bytes_max());
+    let bytes_max = load_bytes_max().min(manifest.rows_bytes() / READ_AHEAD_DIVISOR);
+    let mut parts = read_parts(bucket.clone(), manifest.clone(), unread, check, bytes_max);
     while let Some(part) = parts.next().await {
         part?;
     }

@@ -21,6 +21,11 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
+/// The least average size of a part. Each costs two requests.
+const SMALL_PART_BYTES_MIN: u64 = 1 << 20;
+/// Parts grow with the database, up to their full size, so that a snapshot has at most about this many.
+const SMALL_PARTS_MAX: u64 = 128;
+
 /// The state that a snapshot captures, and its writer.
 #[derive(Clone, Debug)]
 pub struct SnapshotSpec {
@@ -56,6 +61,21 @@ impl Default for SnapshotOptions {
     fn default() -> Self {
         let part_bytes_target = PART_BYTES_TARGET.min(memory::OBJECT_WRITES.bytes() / 8);
         Self { part_bytes_target, parallel: memory::OBJECT_WRITES.count(4 * part_bytes_target, 4) }
+    }
+}
+
+impl SnapshotOptions {
+    /// The options for a node whose database has this size. A small database gets smaller parts, and fewer at a time,
+    /// or its snapshots would take more memory than its data.
+    ///
+    /// The part size is a power of two, so that it rarely changes. A snapshot with another size reuses few parts.
+    pub fn for_database(database_bytes: u64) -> Self {
+        let largest = Self::default();
+        let fitting = (database_bytes / SMALL_PARTS_MAX).next_power_of_two().max(SMALL_PART_BYTES_MIN);
+        if fitting >= largest.part_bytes_target as u64 {
+            return largest;
+        }
+        Self { part_bytes_target: fitting as usize, parallel: 1 }
     }
 }
 
@@ -105,8 +125,9 @@ impl From<BucketError> for WriteError {
 
 /// Writes a snapshot of `rows`, then reads it back and checks it.
 ///
-/// `rows` must ascend by position, in batches of any size. Parts of the newest snapshot are reused. `known` is the
-/// newest snapshot that this process has checked. A failed attempt leaves objects for garbage collection to remove.
+/// `rows` must ascend by position, in batches of any size. Parts of the newest snapshot are reused if that passes its
+/// check. `known` is the newest snapshot that this process has checked. A failed attempt leaves objects for garbage
+/// collection to remove.
 pub async fn write_snapshot(
     bucket: &KeyedBucket,
     spec: SnapshotSpec,
@@ -115,7 +136,12 @@ pub async fn write_snapshot(
     options: SnapshotOptions,
 ) -> Result<CheckedSnapshot, WriteError> {
     let index = spec.covers.last_index;
-    let base = find_base(bucket, &spec, known).await?;
+    let newest = list_snapshots(&**bucket).await?.last().copied();
+    let base = match newest {
+        Some(existing) if existing >= index => return Err(WriteError::NotNewer { wanted: index, existing }),
+        Some(newest) => base_if_intact(bucket, &spec.cluster_id, newest, known).await?,
+        None => None,
+    };
     let data_key = key_to_write(bucket, &layout::snapshot_manifest(index)).await?;
 
     let mut writer =
@@ -140,22 +166,17 @@ pub async fn write_snapshot(
     Ok(checked)
 }
 
-/// The newest snapshot, if it passes its check. Checks it now unless it is `known`.
-async fn find_base(
+/// The `newest` snapshot, if it passes its check. Checks it now unless it is `known`.
+async fn base_if_intact(
     bucket: &KeyedBucket,
-    spec: &SnapshotSpec,
+    cluster_id: &str,
+    newest: LogIndex,
     known: Option<&CheckedSnapshot>,
 ) -> Result<Option<CheckedSnapshot>, WriteError> {
-    let wanted = spec.covers.last_index;
-    let Some(&newest) = list_snapshots(&**bucket).await?.last() else { return Ok(None) };
-    if newest >= wanted {
-        return Err(WriteError::NotNewer { wanted, existing: newest });
-    }
-
     if let Some(known) = known.filter(|known| known.index() == newest) {
         return Ok(Some(known.clone()));
     }
-    match check_snapshot(bucket, &spec.cluster_id, newest, known).await {
+    match check_snapshot(bucket, cluster_id, newest, known).await {
         Ok(checked) => Ok(Some(checked)),
         Err(NotChecked::Read(ReadError::Store(error))) if !crate::encryption::lacks_key(&error) => Err(error.into()),
         // A lost race is not damage, so there is no warning.
@@ -406,4 +427,16 @@ async fn upload(
         rows_crc: rows.rows_crc,
         rows_bytes: rows.rows_bytes,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_grow_with_the_database() {
+        let part_mib = |database_mib: u64| SnapshotOptions::for_database(database_mib << 20).part_bytes_target >> 20;
+        let largest = SnapshotOptions::default().part_bytes_target >> 20;
+        assert_eq!([0, 128, 129, 500, 100_000].map(part_mib), [1, 1, 2, 4, 8].map(|mib| largest.min(mib)));
+    }
 }

@@ -126,7 +126,7 @@ impl Snapshotter {
             self.registry.store.read().await?;
 
             let previous = last.checked.as_ref();
-            let mut options = SnapshotOptions::default();
+            let mut options = SnapshotOptions::for_database(self.metrics.db_bytes.load(Ordering::Relaxed));
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
             let written = write_snapshot(self.object_log.bucket(), spec, rows, previous, options).await;
 
