@@ -10,10 +10,17 @@ use crate::site::Site;
 use crate::transport::refusals::log_refusal;
 use crate::transport::{Incoming, Work};
 use futures::FutureExt;
+use futures::future::RemoteHandle;
 use http::{HeaderValue, Method, Response, StatusCode};
+use netsy_node::trace;
 use netsy_service::request::Envelope;
 use netsy_service::rpc::{Flow, Rpc};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// With this many unary calls in progress, a connection's task may need more than its one core. The handlers of further
+/// calls then run in tasks of their own. With fewer, that would only add wake-ups.
+const BACKLOG_CALLS_MIN: usize = 16;
 
 /// Starts a call for which [`is_grpc`] holds.
 /// Both kinds of [`Work`] run in the connection's task: `Here` is polled at once, and `Queued` with the other waiting
@@ -41,6 +48,14 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
         return Work::Queued(streaming(site, call, rpc, serve).boxed());
     }
 
+    if call.incoming.shared.unary_calls.load(Ordering::Relaxed) >= BACKLOG_CALLS_MIN {
+        let serve = async move |site: &Site, metadata, encoded| {
+            let service = site.service.clone();
+            in_own_task(async move { service.call_from(addr, metadata, Envelope::decode(rpc, encoded)?).await }).await
+        };
+        return Work::Here(unary(site, call, rpc, serve).boxed());
+    }
+
     let serve = async move |site: &Site, metadata, encoded| {
         site.service.call_from(addr, metadata, Envelope::decode(rpc, encoded)?).await
     };
@@ -48,6 +63,14 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
     let likely_immediate =
         matches!(rpc, Rpc::Range | Rpc::LeaseLeases | Rpc::MemberList | Rpc::Status | Rpc::HealthCheck);
     if likely_immediate { Work::Here(work) } else { Work::Queued(work) }
+}
+
+/// Runs `work` where another core can take it. As for any future, dropping the result cancels it, and polling that
+/// passes on its panic.
+fn in_own_task<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> RemoteHandle<T> {
+    let (task, output) = trace::within(trace::current(), work).remote_handle();
+    netsy_runtime::spawn(task);
+    output
 }
 
 pub(crate) fn is_grpc(incoming: &Incoming) -> bool {
