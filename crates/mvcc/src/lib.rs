@@ -70,6 +70,7 @@ pub use result_size::ResultEstimate;
 pub use store::{Store, StoreConfig};
 pub use txn_reader::TxnReader;
 pub use types::{Event, EventKind, KvRef, ValueRef, ValueSource};
+pub use value_cache::CacheSweep;
 
 /// The minimum lease TTL in seconds. As in etcd, a shorter TTL is raised to it.
 pub const LEASE_TTL_SECONDS_MIN: i64 = 2;

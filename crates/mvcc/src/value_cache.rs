@@ -1,13 +1,14 @@
 //! An in-memory cache of values with a byte budget.
 //!
 //! A value that the local database does not have yet is never evicted. Others are evicted by the CLOCK algorithm: a
-//! hand sweeps the slots and evicts the values that were not read since its last visit.
+//! hand sweeps the slots and evicts the values that were not read since its last visit. That happens only above the
+//! budget. Below it, [`ValueCache::evict_unused`] returns the memory of values that nobody uses.
 
 use crate::key_index::{SLOT_EMPTY, SLOT_NONE};
 use bytes::Bytes;
 use netsy_api::ids::Position;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The memory overhead of a value: its slot, its allocation header and its reference count.
 const SLOT_OVERHEAD_BYTES: usize = 96;
@@ -16,6 +17,21 @@ const HAND_STEPS_MAX: usize = 64;
 /// An insert may visit one more slot for each this many bytes of its value, because a large value displaces many small
 /// ones, whose empty slots remain. The hand then completes a sweep for each quarter of the budget that is inserted.
 const HAND_STEP_BYTES: usize = SLOT_OVERHEAD_BYTES / 4;
+/// Unused values stay while the cache is no larger than this, so a small database is served from memory alone.
+const UNUSED_BYTES_MAX: usize = 8 << 20;
+/// The slots that one step of [`ValueCache::evict_unused`] visits.
+const SWEEP_STEP_SLOTS: usize = 2048;
+
+/// A slot's mark: its value was read since the hand's last visit.
+const READ: u8 = 1;
+/// A slot's mark: its value was inserted or read since the last sweep for unused values.
+const USED: u8 = 2;
+
+/// Where a sweep for unused values continues. The default is its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CacheSweep {
+    next_slot: usize,
+}
 
 /// The cache. The key index refers to a value by its slot and the position of its row.
 #[derive(Debug)]
@@ -24,8 +40,8 @@ pub(crate) struct ValueCache {
     /// Kept apart from the values, so that a miss is cheap.
     positions: Vec<Position>,
     values: Vec<Bytes>,
-    /// The reference bits: whether each value was read since the hand's last visit.
-    read: Vec<AtomicBool>,
+    /// The bits [`READ`] and [`USED`] of each slot.
+    marks: Vec<AtomicU8>,
     free: Vec<u32>,
     hand: usize,
     bytes: usize,
@@ -42,7 +58,7 @@ impl ValueCache {
         Self {
             positions: Vec::new(),
             values: Vec::new(),
-            read: Vec::new(),
+            marks: Vec::new(),
             free: Vec::new(),
             hand: 0,
             bytes: 0,
@@ -70,9 +86,9 @@ impl ValueCache {
         if self.positions.get(at) != Some(&position) {
             return None;
         }
-        let read = self.read.get(at)?;
-        if !read.load(Ordering::Relaxed) {
-            read.store(true, Ordering::Relaxed);
+        let marks = self.marks.get(at)?;
+        if marks.load(Ordering::Relaxed) != READ | USED {
+            marks.store(READ | USED, Ordering::Relaxed);
         }
         self.values.get(at).cloned()
     }
@@ -91,12 +107,12 @@ impl ValueCache {
         let at = self.free.pop().unwrap_or_else(|| {
             self.positions.push(Position(0));
             self.values.push(Bytes::new());
-            self.read.push(AtomicBool::new(false));
+            self.marks.push(AtomicU8::new(0));
             (self.positions.len() - 1) as u32
         });
         self.positions[at as usize] = position;
         self.values[at as usize] = bytes;
-        *self.read[at as usize].get_mut() = false;
+        *self.marks[at as usize].get_mut() = USED;
         self.evict(steps_max);
         at
     }
@@ -143,6 +159,19 @@ impl ValueCache {
         }
     }
 
+    /// Takes one step of a sweep that evicts the values that were neither inserted nor read since the previous sweep.
+    /// Returns `None` when the sweep is complete.
+    pub(crate) fn evict_unused(&mut self, sweep: CacheSweep) -> Option<CacheSweep> {
+        let end = self.positions.len().min(sweep.next_slot + SWEEP_STEP_SLOTS);
+        for at in sweep.next_slot..end {
+            if self.bytes <= UNUSED_BYTES_MAX {
+                return None;
+            }
+            self.evict_unless_marked(at, USED);
+        }
+        (end < self.positions.len()).then_some(CacheSweep { next_slot: end })
+    }
+
     fn evict(&mut self, steps_max: usize) {
         let mut steps = 0;
         while self.bytes > self.bytes_max && steps < steps_max {
@@ -152,11 +181,25 @@ impl ValueCache {
             }
             let at = self.hand;
             self.hand += 1;
-            let Some(&position) = self.positions.get(at) else { return };
-            if position.0 == 0 || position > self.written_through || std::mem::take(self.read[at].get_mut()) {
-                continue;
+            if at >= self.positions.len() {
+                return;
             }
+            self.evict_unless_marked(at, READ);
+        }
+    }
+
+    /// Evicts the slot's value, unless the local database lacks it or it has this mark, which is then cleared.
+    fn evict_unless_marked(&mut self, at: usize, mark: u8) {
+        let position = self.positions[at];
+        if position > self.written_through {
+            return;
+        }
+
+        let marks = self.marks[at].get_mut();
+        if *marks & mark == 0 {
             self.remove(at as u32, position);
+        } else {
+            *marks &= !mark;
         }
     }
 }
@@ -191,6 +234,33 @@ mod tests {
             cache.set_written_through(Position(n));
             assert!(cache.bytes() <= bytes_max + bytes_max / 4, "{} bytes after {n} values", cache.bytes());
         }
+    }
+
+    #[test]
+    fn a_sweep_evicts_stored_values_that_nobody_used_since_the_previous_one() {
+        const VALUES: u64 = 5_000;
+        const VALUE_BYTES: usize = 4096;
+        let mut cache = ValueCache::new(64 << 20);
+        let slots: Vec<u32> = (1..=VALUES).map(|n| cache.insert(Position(n), vec![0; VALUE_BYTES].into())).collect();
+        let is_cached = |cache: &ValueCache, n: u64| cache.get(slots[n as usize - 1], Position(n)).is_some();
+        let sweep = |cache: &mut ValueCache| {
+            let steps = std::iter::successors(Some(CacheSweep::default()), |&sweep| cache.evict_unused(sweep));
+            assert!(steps.count() > 1);
+        };
+
+        let full = cache.bytes();
+        sweep(&mut cache);
+        sweep(&mut cache);
+        assert_eq!(cache.bytes(), full, "the database has none of them");
+
+        cache.set_written_through(Position(VALUES));
+        sweep(&mut cache);
+        assert_eq!(cache.bytes(), full, "they are new");
+
+        assert!(is_cached(&cache, 2));
+        sweep(&mut cache);
+        assert_eq!([1, 2, 3].map(|n| is_cached(&cache, n)), [false, true, false]);
+        assert!((UNUSED_BYTES_MAX - 2 * VALUE_BYTES..=UNUSED_BYTES_MAX).contains(&cache.bytes()), "{}", cache.bytes());
     }
 
     #[test]

@@ -141,6 +141,12 @@ impl WatchHub {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    /// Frees the recent events through `revision`, which the history must have. Watchers then replay them from there.
+    pub fn release_through(&self, revision: Revision) {
+        let released = self.0.0.state.lock().recent.take_through(revision);
+        drop(released);
+    }
+
     /// Refuses new watches that start below `floor`, because their history may be compacted at any time.
     pub fn refuse_below(&self, floor: Revision) {
         let mut state = self.0.0.state.lock();

@@ -29,6 +29,16 @@ impl Recent {
         }
     }
 
+    /// Removes the revisions through `last` and returns them, so that the caller can free them without the hub's lock.
+    pub(super) fn take_through(&mut self, last: Revision) -> Vec<Arc<CommittedEvents>> {
+        let mut taken = Vec::new();
+        while let Some((committed, bytes)) = self.revisions.pop_front_if(|(first, _)| first.revision <= last) {
+            self.bytes -= bytes;
+            taken.push(committed);
+        }
+        taken
+    }
+
     pub(super) fn clear(&mut self) {
         self.revisions.clear();
         self.bytes = 0;

@@ -125,17 +125,16 @@ impl State {
 
     /// Evicts the oldest batch. Every `mark_every` bytes it leaves a mark, an index with its byte offset in the term's
     /// log, from which the lag of a replica behind the window is estimated.
-    fn evict_oldest(&mut self) {
-        let Some(batch) = self.batches.pop_front() else { return };
+    fn evict_oldest(&mut self) -> Option<Arc<EntryBatch>> {
+        let batch = self.batches.pop_front()?;
         self.bytes -= batch.bytes;
 
         self.mark_every = self.mark_every.max(MARK_EVERY_BYTES);
         let last_mark_offset = self.marks.last().map_or(0, |(_, offset)| *offset);
         let mark_is_due = batch.through() >= last_mark_offset + self.mark_every;
-        if !mark_is_due {
-            return;
+        if mark_is_due {
+            self.marks.push((batch.last(), batch.through()));
         }
-        self.marks.push((batch.last(), batch.through()));
 
         // Bound the marks' memory by halving their resolution.
         if self.marks.len() > MARKS_MAX {
@@ -146,6 +145,7 @@ impl State {
             });
             self.mark_every *= 2;
         }
+        Some(batch)
     }
 }
 
@@ -180,6 +180,21 @@ impl Window {
         drop(state);
 
         self.end.send_replace(last.index);
+    }
+
+    /// Frees the entries through `index` that every stream has sent, except the newest batch.
+    pub(crate) fn release_through(&self, index: LogIndex) {
+        let mut released = Vec::new();
+        let mut state = self.state.lock();
+        while state.batches.len() > 1 {
+            let oldest_end = state.batches[0].last();
+            if oldest_end > index || !state.every_stream_has_sent(oldest_end) {
+                break;
+            }
+            released.extend(state.evict_oldest());
+        }
+        // Writes need not wait while the entries are freed.
+        drop(state);
     }
 
     /// The entries after `index` that are still in memory.
@@ -317,6 +332,22 @@ mod tests {
         assert_eq!(oldest_after(31..=31), Some(10));
         drop(slow);
         assert_eq!(oldest_after(32..=32), Some(26));
+    }
+
+    #[test]
+    fn a_release_keeps_what_a_stream_has_yet_to_send_and_the_newest_entry() {
+        let window = Window::default();
+        let stream = window.cursor();
+        (1..=9).for_each(|index| window.push(&[entry(index, 100)]));
+        let oldest_after_release = |through: u64| {
+            window.release_through(LogIndex(through));
+            (1..).find(|next| indexes(&window, LogIndex(*next)) != [0])
+        };
+        window.after(&stream, LogIndex(6));
+        assert_eq!(oldest_after_release(3), Some(4));
+        assert_eq!(oldest_after_release(9), Some(6));
+        drop(stream);
+        assert_eq!(oldest_after_release(9), Some(9));
     }
 
     #[test]

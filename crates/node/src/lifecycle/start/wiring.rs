@@ -33,8 +33,8 @@ use crate::lease::Leases;
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::lifecycle::rehearsal;
 use crate::lifecycle::settings::NodeSettings;
-use crate::lifecycle::tasks::housekeeping;
 use crate::lifecycle::tasks::nospace;
+use crate::lifecycle::tasks::{eviction, housekeeping};
 use crate::log::LocalLog;
 use crate::log::commit_marker::CommitMarker;
 use crate::log::entries::engine_runs;
@@ -335,6 +335,8 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
     host.spawn_until_stop("index cache", housekeeping::update_index_cache(handle.clone()));
+    host.spawn_until_stop("recent entries", eviction::release_recent(handle.clone()));
+    host.spawn_until_stop("unused values", eviction::evict_unused_values(state.store.clone()));
 
     let complete_until = complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
