@@ -12,6 +12,7 @@ import (
 )
 
 const (
+	keyPrefix            = "/registry/objects/"
 	keyCount             = 10_000
 	objectBytes          = 4096
 	smallValueBytes      = 256
@@ -28,7 +29,7 @@ type dataset struct {
 	revisions []int64
 }
 
-func key(index int) string { return fmt.Sprintf("/registry/objects/%014d", index) }
+func key(index int) string { return fmt.Sprintf("%s%014d", keyPrefix, index) }
 
 func randomBytes(size int) []byte {
 	value := make([]byte, size)

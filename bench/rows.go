@@ -31,8 +31,11 @@ var (
 
 	neighbourRate = measure{"neighbour's requests/s", true, func(s sample) float64 { return s.NeighbourPerSecond }}
 
-	written  = measure{"written KB/request", false, func(s sample) float64 { return s.WrittenKB }}
-	resident = measure{"resident, MiB", false, func(s sample) float64 { return s.ResidentMiB }}
+	written = measure{"written KB/request", false, func(s sample) float64 { return s.WrittenKB }}
+
+	idleHeap     = measure{"idle heap, MiB", false, anonymous.of}
+	idleResident = measure{"idle resident, MiB", false, func(s sample) float64 { return s.ResidentMiB }}
+	highestPeak  = measure{"highest peak, MiB", false, loadPeak.of}
 
 	loadPeak    = measure{"peak while loading, MiB", false, func(s sample) float64 { return s.LoadPeakMiB }}
 	restartPeak = measure{"peak after a restart, MiB", false, func(s sample) float64 { return s.RestartPeakMiB }}
@@ -85,8 +88,10 @@ var rows = []row{
 		prepare: idle, targets: []target{{storeCPU, 1}}},
 	{name: "memory", title: "memory with 256 B values, one node", topology: oneNode,
 		prepare: restarts, targets: []target{{loadPeak, 0.5}, {restartPeak, 0}, {anonymous, 0}, {restartTime, 1}}},
-	{name: "idle-memory", title: "idle with 100,000 values of 512 B, one node", topology: oneNode,
-		prepare: idleMemory, targets: []target{{resident, 1.1}, {anonymous, 0}, {loadPeak, 0}}},
+	{name: "memory-20k", title: "memory with 20,000 watched keys", topology: threeNodes,
+		prepare: idleMemory(20_000), targets: []target{{idleHeap, 0.7}, {idleResident, 0}, {highestPeak, 0.55}}},
+	{name: "memory-100k", title: "memory with 100,000 watched keys", topology: threeNodes,
+		prepare: idleMemory(100_000), targets: []target{{idleHeap, 0.5}, {idleResident, 0}, {highestPeak, 0.55}}},
 	{name: "kubernetes", title: "kube-apiserver, Pod and Lease churn", topology: threeNodes,
 		prepare: churn, targets: []target{{storeCPU, 0.55}, {storeP99, 0.6}, {storeMean, 0}}},
 }

@@ -49,7 +49,7 @@ type sample struct {
 	NeighbourPerSecond float64 `json:",omitempty"`
 	// What the server passed to write calls per request, in the compaction row.
 	WrittenKB float64 `json:",omitempty"`
-	// The idle-memory row sets this, LoadPeakMiB and AnonymousMiB.
+	// memory-20k and memory-100k set this, LoadPeakMiB and AnonymousMiB.
 	ResidentMiB float64 `json:",omitempty"`
 	// The memory row sets these, and no others.
 	RestartSeconds, LoadPeakMiB, RestartPeakMiB, AnonymousMiB float64 `json:",omitempty"`
