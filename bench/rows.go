@@ -31,7 +31,8 @@ var (
 
 	neighbourRate = measure{"neighbour's requests/s", true, func(s sample) float64 { return s.NeighbourPerSecond }}
 
-	written = measure{"written KB/request", false, func(s sample) float64 { return s.WrittenKB }}
+	written     = measure{"written KB/request", false, func(s sample) float64 { return s.WrittenKB }}
+	diskPerNode = measure{"disk KB/request, per node", false, func(s sample) float64 { return s.DiskKB }}
 
 	idleHeap     = measure{"idle heap, MiB", false, anonymous.of}
 	idleResident = measure{"idle resident, MiB", false, func(s sample) float64 { return s.ResidentMiB }}
@@ -55,7 +56,7 @@ var rows = []row{
 	{name: "put-many", title: "put 256 B, 100 clients", topology: threeNodes,
 		prepare: puts(100), targets: []target{{cpu, 0.4}, {throughput, 0}}},
 	{name: "txn-paced", title: "compare-and-put 4 KiB, 500/s", topology: threeNodes,
-		prepare: compareAndPuts(500), targets: []target{{cpu, 0.5}, {p99, 0}, {switches, 0}}},
+		prepare: withDiskWrites(compareAndPuts(500)), targets: []target{{cpu, 0.5}, {diskPerNode, 0.75}, {p99, 0}, {switches, 0}}},
 	{name: "txn", title: "compare-and-put 4 KiB, 100 clients", topology: threeNodes,
 		prepare: compareAndPuts(0), targets: []target{{cpu, 0.4}, {throughput, 0}}},
 	{name: "compaction", title: "compare-and-put 4 KiB with compaction, one node", topology: oneNode,
@@ -93,5 +94,5 @@ var rows = []row{
 	{name: "memory-100k", title: "memory with 100,000 watched keys", topology: threeNodes,
 		prepare: idleMemory(100_000), targets: []target{{idleHeap, 0.5}, {idleResident, 0}, {highestPeak, 0.55}}},
 	{name: "kubernetes", title: "kube-apiserver, Pod and Lease churn", topology: threeNodes,
-		prepare: churn, targets: []target{{storeCPU, 0.55}, {storeP99, 0.6}, {storeMean, 0}}},
+		prepare: churn, targets: []target{{storeCPU, 0.5}, {storeP99, 0.6}, {storeMean, 0}}},
 }

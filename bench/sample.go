@@ -49,6 +49,8 @@ type sample struct {
 	NeighbourPerSecond float64 `json:",omitempty"`
 	// What the server passed to write calls per request, in the compaction row.
 	WrittenKB float64 `json:",omitempty"`
+	// What one node wrote to its disk per request, in the txn-paced row.
+	DiskKB float64 `json:",omitempty"`
 	// memory-20k and memory-100k set this, LoadPeakMiB and AnonymousMiB.
 	ResidentMiB float64 `json:",omitempty"`
 	// The memory row sets these, and no others.
