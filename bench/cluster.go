@@ -33,6 +33,8 @@ type product struct{ name, server, program string }
 type topology struct {
 	nodes int
 	tls   bool
+	// The row profiles the servers: etcd through --enable-pprof, and netsy with perf.
+	profiled bool
 	// Starts netsy as `netsy etcd`, which gets no cluster file.
 	etcdCommandLine bool
 	// Settings for netsy's cluster file.
@@ -71,6 +73,10 @@ func startCluster(p product, t topology) (*cluster, error) {
 		if t.tls {
 			// Otherwise etcd serves gRPC through Go's HTTP server, which costs more CPU than gRPC's own.
 			args = append(args, "--listen-client-http-urls=https://127.0.0.1:0")
+		}
+		if t.profiled {
+			// At this level etcd logs the address of its HTTP listener, and nothing per request.
+			args = append(args, "--enable-pprof", "--log-level=info")
 		}
 		args = append(args, strings.Fields(*etcdFlags)...)
 	} else if t.etcdCommandLine {

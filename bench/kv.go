@@ -118,8 +118,9 @@ func kvWorkload(c *cluster, keys, valueBytes, clients, rate int, send operation)
 	return w, err
 }
 
-func puts(clients int) func(*cluster) (workload, error) {
-	send := func(ctx context.Context, kv clientv3.KV, data dataset, client int) error {
+// putOwnKey puts a small value. Each of the clients has its own keys.
+func putOwnKey(clients int) operation {
+	return func(ctx context.Context, kv clientv3.KV, data dataset, client int) error {
 		i := rand.N(keyCount/clients)*clients + client
 		response, err := kv.Put(ctx, key(i), string(randomBytes(smallValueBytes)))
 		if err != nil {
@@ -127,6 +128,10 @@ func puts(clients int) func(*cluster) (workload, error) {
 		}
 		return data.advance(i, response.Header.Revision)
 	}
+}
+
+func puts(clients int) func(*cluster) (workload, error) {
+	send := putOwnKey(clients)
 	return func(c *cluster) (workload, error) { return kvWorkload(c, keyCount, smallValueBytes, clients, 0, send) }
 }
 
@@ -163,14 +168,16 @@ func compareAndPuts(rate int) func(*cluster) (workload, error) {
 }
 
 func gets(c *cluster) (workload, error) {
-	return kvWorkload(c, keyCount, objectBytes, 100, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
-		i := rand.N(keyCount)
-		response, err := kv.Get(ctx, key(i))
-		if err != nil {
-			return err
-		}
-		return data.verify(response.Kvs, i, 1)
-	})
+	return kvWorkload(c, keyCount, objectBytes, 100, 0, getAnyKey)
+}
+
+func getAnyKey(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
+	i := rand.N(keyCount)
+	response, err := kv.Get(ctx, key(i))
+	if err != nil {
+		return err
+	}
+	return data.verify(response.Kvs, i, 1)
 }
 
 // lists reads random ranges of count keys. The size is a pointer, because the flags are parsed later.

@@ -129,6 +129,15 @@ func parseFlags() (selected []row, products []product) {
 		}
 		selected = append(selected, rows[slices.Index(names, name)])
 	}
+	if err := findPerf(); err != nil && selectedMode() == nil && *only != "etcd" {
+		isProfiled := func(r row) bool { return r.topology.profiled }
+		if *wanted == flag.Lookup("rows").DefValue {
+			log.Printf("skipping the serial rows, because %v", err)
+			selected = slices.DeleteFunc(selected, isProfiled)
+		} else if slices.ContainsFunc(selected, isProfiled) {
+			log.Fatalf("the serial rows cannot run, because %v", err)
+		}
+	}
 	products = selectedProducts()
 	switch {
 	case flag.NArg() > 0:

@@ -78,7 +78,7 @@ func table(products []product, results []result) string {
 		if r.Target > 0 && r.HigherIsBetter {
 			target = fmt.Sprint("≥ ", r.Target)
 		} else if r.Target > 0 {
-			target = fmt.Sprint("≤ ", r.Target)
+			target = fmt.Sprintf("≤ %.3g", r.Target)
 		}
 		// Other CPU is measured only under load.
 		if r.Error == "" && r.Samples[products[0].name][0].PerSecond > 0 {

@@ -25,6 +25,7 @@ var (
 	p99        = measure{"p99 ms", false, func(s sample) float64 { return s.P99Ms }}
 	cpu        = measure{"server CPU µs/request", false, func(s sample) float64 { return 1e6 * s.ServerCores / s.PerSecond }}
 	switches   = measure{"thread sleeps/request", false, func(s sample) float64 { return s.SleepsPerRequest }}
+	serialCPU  = measure{"serial CPU µs/request", false, func(s sample) float64 { return s.SerialMicros }}
 	storeCPU   = measure{"datastore CPU ms/s", false, func(s sample) float64 { return 1e3 * s.ServerCores }}
 	storeP99   = measure{"etcd requests, p99 ms", false, p99.of}
 	storeMean  = measure{"etcd requests, mean ms", false, func(s sample) float64 { return s.MeanMs }}
@@ -43,9 +44,10 @@ var (
 	anonymous   = measure{"without mapped files, MiB", false, func(s sample) float64 { return s.AnonymousMiB }}
 	restartTime = measure{"restart, s", false, func(s sample) float64 { return s.RestartSeconds }}
 
-	threeNodes      = topology{nodes: 3, tls: true}
-	threePlainNodes = topology{nodes: 3}
-	oneNode         = topology{nodes: 1}
+	threeNodes         = topology{nodes: 3, tls: true}
+	threeProfiledNodes = topology{nodes: 3, tls: true, profiled: true}
+	threePlainNodes    = topology{nodes: 3}
+	oneNode            = topology{nodes: 1}
 )
 
 var rows = []row{
@@ -63,6 +65,10 @@ var rows = []row{
 		prepare: compactedWrites, targets: []target{{cpu, 0.65}, {written, 0}}},
 	{name: "get", title: "linearizable get 4 KiB, 100 clients", topology: threeNodes,
 		prepare: gets, targets: []target{{cpu, 0.25}, {throughput, 0}}},
+	{name: "serial-put", title: "put 256 B, 256 at once on one connection", topology: threeProfiledNodes,
+		prepare: onOneConnection(smallValueBytes, putOwnKey(serialClients)), targets: []target{{serialCPU, 1 / 1.3}}},
+	{name: "serial-get", title: "linearizable get 4 KiB, 256 at once on one connection", topology: threeProfiledNodes,
+		prepare: onOneConnection(objectBytes, getAnyKey), targets: []target{{serialCPU, 1 / 0.6}}},
 	{name: "list-page", title: "list 1,000 × 4 KiB, one node, plain text", topology: oneNode,
 		prepare: lists(1000, new(cachedListMiB)), targets: []target{{throughput, 0}, {cpu, 0.4}}},
 	{name: "list-cached", title: "list 5,000 × 4 KiB, one node, plain text", topology: oneNode,

@@ -51,6 +51,8 @@ type sample struct {
 	WrittenKB float64 `json:",omitempty"`
 	// What one node wrote to its disk per request, in the txn-paced row.
 	DiskKB float64 `json:",omitempty"`
+	// The CPU time per request of the leader's busiest serial section, in the serial rows.
+	SerialMicros float64 `json:",omitempty"`
 	// memory-20k and memory-100k set this, LoadPeakMiB and AnonymousMiB.
 	ResidentMiB float64 `json:",omitempty"`
 	// The memory row sets these, and no others.
@@ -66,6 +68,12 @@ func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
 	if _, err := w.run(warmUp); err != nil {
 		return sample{}, err
 	}
+	s, _, err := sampleLoad(c, w, length)
+	return s, err
+}
+
+// sampleLoad applies the load without a warm-up, and also returns the number of requests.
+func sampleLoad(c *cluster, w workload, length time.Duration) (sample, float64, error) {
 	generator := append([]int{os.Getpid()}, w.helpers...)
 	sleepsBefore := threadSleeps(c.pids)
 	_, idleBefore := idleSeconds()
@@ -74,22 +82,23 @@ func takeSample(c *cluster, w workload, length time.Duration) (sample, error) {
 	end, server, client := time.Now(), cpuSeconds(c.pids)-serverBefore, cpuSeconds(generator)-clientBefore
 	cores, idle := idleSeconds()
 	elapsed := end.Sub(start).Seconds()
-	s := sample{PerSecond: float64(len(latencies)) / elapsed, ServerCores: server / elapsed, ClientCores: client / elapsed}
+	requests := float64(len(latencies))
+	s := sample{PerSecond: requests / elapsed, ServerCores: server / elapsed, ClientCores: client / elapsed}
 	s.OtherPercent = max(0, 100-100*(idle-idleBefore+server+client)/(cores*elapsed))
 	for thread, sleeps := range threadSleeps(c.pids) {
-		s.SleepsPerRequest += (sleeps - sleepsBefore[thread]) / float64(len(latencies))
+		s.SleepsPerRequest += (sleeps - sleepsBefore[thread]) / requests
 	}
 	if err == nil && w.latencies != nil {
 		latencies, err = w.latencies(start, end, len(latencies))
 	}
 	if err != nil {
-		return sample{}, err
+		return sample{}, 0, err
 	}
 	s.P50Ms, s.P99Ms = percentileMs(latencies, 50), percentileMs(latencies, 99)
 	for _, latency := range latencies {
 		s.MeanMs += latency.Seconds() * 1e3 / float64(len(latencies))
 	}
-	return s, nil
+	return s, requests, nil
 }
 
 // percentileMs sorts the latencies.
