@@ -108,7 +108,7 @@ func restoreNode(s *stage) error {
 
 	return s.measureStart(func() error {
 		if s.server == "netsy" {
-			return s.runCommand(s.program, "restore", "--keep-revisions", "--from", path, "--config", n.clusterFile())
+			return s.runCommand(s.program, "restore", "--keep-revisions", "--allow-same-prefix", "--from", path, "--config", n.clusterFile())
 		}
 		return s.runCommand(filepath.Join(filepath.Dir(s.program), "etcdutl"), "snapshot", "restore", path,
 			"--name", n.Name,

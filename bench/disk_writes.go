@@ -2,7 +2,13 @@ package main
 
 import (
 	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Longer than either product defers a commit to its database.
@@ -25,25 +31,36 @@ func withDiskWrites(prepare func(*cluster) (workload, error)) func(*cluster) (wo
 	}
 }
 
-// diskBytes returns what all nodes have written to the block layer, without netsy's uploads to its file store.
-func diskBytes(c *cluster) (total float64, err error) {
+// diskBytes returns what the nodes' device has written, without netsy's uploads to its file store.
+func diskBytes(c *cluster) (float64, error) {
+	unix.Sync()
+	total, err := writtenToDevice(c.Nodes[0].Data)
+	if err != nil || c.server == "etcd" {
+		return total, err
+	}
 	for _, n := range c.Nodes {
-		written, err := n.proc("io", "write_bytes")
+		// Unlike the store's size, this sum includes the objects that have been deleted.
+		uploaded, err := n.metric("netsy_object_storage_write_bytes_sum")
 		if err != nil {
 			return 0, err
 		}
-		if written == 0 {
-			return 0, errors.New("a node has written nothing to a block device: set TMPDIR to a directory on a disk")
-		}
-		total += written
-		if c.server == "netsy" {
-			// Unlike the store's size, this sum includes the objects that have been deleted.
-			uploaded, err := n.metric("netsy_object_storage_write_bytes_sum")
-			if err != nil {
-				return 0, err
-			}
-			total -= uploaded
-		}
+		total -= uploaded
 	}
 	return total, nil
+}
+
+// writtenToDevice returns the bytes written to the block device that holds path. A process's own counter would overstate
+// them, because it counts each changed folio of the page cache in full.
+func writtenToDevice(path string) (float64, error) {
+	const sectorBytes, sectorsWrittenField = 512, 6
+	var file unix.Stat_t
+	if err := unix.Stat(path, &file); err != nil {
+		return 0, fmt.Errorf("stat %s: %w", path, err)
+	}
+	text, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(file.Dev), unix.Minor(file.Dev)))
+	if err != nil {
+		return 0, fmt.Errorf("%s is not on a block device: set TMPDIR to a directory on ext4 or XFS: %w", path, err)
+	}
+	sectors, err := strconv.ParseFloat(strings.Fields(string(text))[sectorsWrittenField], 64)
+	return sectors * sectorBytes, err
 }

@@ -79,6 +79,8 @@ var rows = []row{
 		prepare: fanOut(watchers), targets: []target{{cpu, 0}, {p99, 0}}},
 	{name: "watch-shared", title: "put to 1,000 watchers on 3 streams", topology: threeNodes,
 		prepare: fanOut(3), targets: []target{{cpu, 0}, {p99, 0}}},
+	{name: "watch-after-burst", title: "the same on 1,000 streams, after a burst of writes", topology: threeNodes,
+		prepare: fanOutAfterBurst, targets: []target{{p99, 1}}},
 	{name: "lease", title: "lease keep-alive, 100 clients", topology: threeNodes,
 		prepare: keepAlives, targets: []target{{cpu, 0}, {throughput, 0}}},
 	{name: "node-leases", title: "50,000 node Leases, three watchers", topology: threeNodes,

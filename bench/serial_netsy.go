@@ -21,6 +21,9 @@ const (
 // A frame of a client connection's task, mangled or not. If `serve` is inlined, the listener's task that awaits it remains.
 var connectionFrame = regexp.MustCompile(`10connection5serve|connection::serve|transport8listener|transport::listener`)
 
+// A stack that reaches its task or its thread shows whose it is, even if the rest is missing.
+var rootFrame = regexp.MustCompile(`4task3raw4poll|task::raw::poll|thread_start`)
+
 type threadID struct{ directory, name string }
 
 // netsySections measures each dedicated thread by its clock, and the connection's task by its share of the workers' stacks.
@@ -69,7 +72,7 @@ func connectionShare(stacks []string) (float64, error) {
 	for _, stack := range stacks {
 		if connectionFrame.MatchString(stack) {
 			connection++
-		} else if !strings.Contains(stack, "thread_start") {
+		} else if !rootFrame.MatchString(stack) {
 			truncated++
 		}
 	}

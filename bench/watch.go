@@ -12,7 +12,10 @@ import (
 	"google.golang.org/grpc"
 )
 
-const watchers = 1000
+const (
+	watchers   = 1000
+	watchedKey = "/registry/watched"
+)
 
 // A delivery is the event that every watcher of one stream has received, or the error that ended the stream.
 type delivery struct {
@@ -45,7 +48,7 @@ func fanOut(streams int) func(*cluster) (workload, error) {
 		}
 		put := func(ctx context.Context) error {
 			value := randomBytes(smallValueBytes)
-			response, err := writer.Put(ctx, key(0), string(value))
+			response, err := writer.Put(ctx, watchedKey, string(value))
 			if err != nil {
 				return err
 			}
@@ -55,8 +58,24 @@ func fanOut(streams int) func(*cluster) (workload, error) {
 	}
 }
 
+// fanOutAfterBurst measures while the servers do the background work that a burst of writes has left.
+func fanOutAfterBurst(c *cluster) (workload, error) {
+	burst, err := compareAndPuts(0)(c)
+	if err != nil {
+		return workload{}, err
+	}
+	watched, err := fanOut(watchers)(c)
+	return workload{takeSample: func() (sample, error) {
+		if _, err := burst.run(sampleDuration()); err != nil {
+			return sample{}, err
+		}
+		s, _, err := sampleLoad(c, watched, sampleDuration())
+		return s, err
+	}}, err
+}
+
 func createWatchers(stream etcdserverpb.Watch_WatchClient, count int) error {
-	create := &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: &etcdserverpb.WatchCreateRequest{Key: []byte(key(0))}}
+	create := &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: &etcdserverpb.WatchCreateRequest{Key: []byte(watchedKey)}}
 	for range count {
 		if err := stream.Send(&etcdserverpb.WatchRequest{RequestUnion: create}); err != nil {
 			return err
