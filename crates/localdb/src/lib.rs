@@ -36,6 +36,7 @@ mod progress;
 mod read_ahead;
 mod readers;
 mod restore;
+mod rewrite;
 mod row_batch;
 mod row_codec;
 mod row_visitor;

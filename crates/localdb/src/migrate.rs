@@ -5,7 +5,7 @@
 
 use crate::row_codec::{Columns, SELECT_SCHEMA_1};
 use crate::state::{State, read_end};
-use crate::{Error, RestoreEnd, Writer};
+use crate::{Error, Writer};
 use rusqlite::{Connection, OptionalExtension};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ pub(crate) fn from_schema_1(writer: &mut Writer) -> Result<(), Error> {
 /// Copies the rows of a schema 1 database into a new file, with checksums, and replaces the database with it. The
 /// result is marked as unconfirmed.
 pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
-    let State { end, progress, .. } = writer.state;
+    let end = writer.end();
     let mut restore = writer.begin_restore()?;
 
     {
@@ -79,8 +79,6 @@ pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
         }
     }
 
-    restore.end_snapshot(end, writer.term_runs().to_vec())?;
-    restore.set_partial_through(progress.partial_through);
     writer.state.amend(|ledger| _ = ledger.notes.insert(UNCONFIRMED_NOTE.to_owned(), b"1".to_vec()));
-    writer.finish_restore(restore, &RestoreEnd { visible_index: progress.visible_index, uploaded: progress.uploaded })
+    writer.replace_with_copy(restore)
 }

@@ -336,6 +336,11 @@ impl Restore {
         self.end
     }
 
+    /// The sum of the checksums of the rows added so far.
+    pub(crate) fn row_digest(&self) -> u64 {
+        self.tally.digest
+    }
+
     fn failed(&self, e: rusqlite::Error) -> Error {
         Error::sqlite(&self.path, "filling", e)
     }

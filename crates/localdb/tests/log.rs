@@ -440,6 +440,42 @@ fn vacuum_keeps_every_row_whichever_were_deleted() {
 }
 
 #[test]
+fn a_rewrite_frees_all_pages_and_changes_nothing_else() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut writer, readers, _) = open(dir.path());
+    let entries = puts(1, 3000);
+    commit(&mut writer, &entries);
+    writer.set_promised_term(Term(7)).expect("promise");
+    writer.set_note("name", b"value").expect("note");
+    let scan = readers.begin_stable_scan(Position(3001));
+    let deleted: Vec<_> = (2..=1001).map(Position).collect();
+    readers.preserve(&deleted, true);
+    let batch = Batch { delete: &deleted, visible_index: Some(LogIndex(2000)), ..Batch::default() };
+    writer.commit(&batch).expect("delete");
+
+    let content = |writer: &Writer, readers: &Readers| {
+        let rows = readers.rows_after(Position(0), usize::MAX, usize::MAX).expect("rows");
+        let note = writer.note("name").expect("note");
+        (rows, writer.end(), writer.progress(), writer.term_runs().to_vec(), writer.promised_term(), note)
+    };
+    let before = content(&writer, &readers);
+    let in_use = readers.in_use_bytes().expect("size");
+    assert!(readers.size_bytes().expect("size") > in_use);
+
+    writer.rewrite().expect("rewrite");
+    assert!(readers.file_bytes().expect("size") <= in_use);
+    assert!(content(&writer, &readers) == before);
+    let scanned = scan.next_rows(usize::MAX, usize::MAX).expect("rows");
+    assert!(scanned == rows(&entries), "a scan that began earlier continues");
+
+    writer.truncate_after(LogIndex(2500)).expect("uncommitted entries can still be truncated");
+    let truncated = content(&writer, &readers);
+    drop((writer, readers, scan));
+    let (writer, readers, _) = open(dir.path());
+    assert!(content(&writer, &readers) == truncated);
+}
+
+#[test]
 fn the_wal_is_reset_instead_of_growing() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());

@@ -33,7 +33,7 @@ pub(crate) struct Pace {
     step_pages_max: u32,
     /// Each step is followed by a pause this many times as long.
     pause_factor: u32,
-    /// The last step may be long; see [`fits_one_commit`].
+    /// The last step may be long; see [`LongStep`].
     finishes_at_once: bool,
 }
 
@@ -81,8 +81,13 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
         let mut step_pages = paced_pages;
         if pace.finishes_at_once && began >= next_fit_check {
             next_fit_check = began + AT_ONCE_CHECK_INTERVAL;
-            if fits_one_commit(local).await {
-                step_pages = u32::MAX;
+            match long_step(local).await {
+                Some(LongStep::Rewrite) => {
+                    log_thread.with(|db| db.rewrite()).await?.map_err(failed)?;
+                    break;
+                }
+                Some(LongStep::Vacuum) => step_pages = u32::MAX,
+                None => {}
             }
         }
 
@@ -108,14 +113,33 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
     Ok(())
 }
 
-/// Whether one commit can return all free pages. Its work is linear, whereas a smaller step searches the free list for each
-/// page. But it delays this node's other commits, and at worst it writes every free page to the WAL.
-async fn fits_one_commit(local: &LocalLog) -> bool {
-    let Ok((size, in_use)) = size_and_in_use(local).await else { return false };
+/// A way to return all free pages at once. It delays this node's commits, but its work is linear, whereas a short step
+/// searches the free list for each page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LongStep {
+    /// Copies the rows into a new file. Its work grows with the pages in use.
+    Rewrite,
+    /// Moves pages in one commit. Its work grows with the free pages, and at worst it writes each of them to the WAL.
+    Vacuum,
+}
 
-    let free = size.saturating_sub(in_use);
-    let moved_max = in_use.min(free);
-    Disk::of(local.readers.path()).await.is_ok_and(|disk| !disk.lacks(free + 2 * moved_max))
+impl LongStep {
+    /// The cheaper one of those for which the disk has space.
+    fn choose(size: u64, in_use: u64, disk: Disk) -> Option<Self> {
+        let free = size.saturating_sub(in_use);
+        let is_mostly_free = free > in_use.max(FREE_BYTES_MIN);
+        if is_mostly_free && !disk.lacks(2 * in_use + FREE_BYTES_MIN) {
+            return Some(Self::Rewrite);
+        }
+
+        let moved_max = in_use.min(free);
+        (!disk.lacks(free + 2 * moved_max)).then_some(Self::Vacuum)
+    }
+}
+
+async fn long_step(local: &LocalLog) -> Option<LongStep> {
+    let (size, in_use) = size_and_in_use(local).await.ok()?;
+    LongStep::choose(size, in_use, Disk::of(local.readers.path()).await.ok()?)
 }
 
 /// New writes reuse free pages. Compactions at equal intervals free up to half of the file, and the next interval fills that
@@ -141,9 +165,13 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handle::{Components, Node};
     use crate::test_nodes::{alone, eventually};
     use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
+    use netsy_api::ids::Position;
+    use netsy_api::log::Mutation;
     use netsy_mvcc::WriteRequest;
+    use std::path::Path;
     use std::sync::atomic::Ordering;
 
     #[test]
@@ -163,28 +191,70 @@ mod tests {
     }
 
     #[test]
+    fn a_defragmentation_takes_the_cheapest_long_step_that_fits_the_disk() {
+        let choose = |size: u64, in_use: u64, available: u64| {
+            LongStep::choose(size << 20, in_use << 20, Disk { size: u64::MAX, available: available << 20 })
+        };
+        assert_eq!(choose(1_000, 100, 300), Some(LongStep::Rewrite));
+        assert_eq!(choose(1_000, 900, 5_000), Some(LongStep::Vacuum));
+        assert_eq!(choose(10, 1, 5_000), Some(LongStep::Vacuum));
+        assert_eq!([choose(1_000, 100, 150), choose(1_000, 900, 250)], [None, None]);
+    }
+
+    #[test]
     fn steps_grow_slowly_and_shrink_at_once() {
         let next = |pages, micros| Pace::BACKGROUND.next_step(pages, Duration::from_micros(micros));
         assert_eq!([next(1, 0), next(16, 100), next(32, 100)], [2, 19, 32]);
         assert_eq!([next(32, 8_000), next(32, 500_000), next(1, 5_000)], [8, 1, 1]);
     }
 
+    /// A node that has stored 20 MiB, deleted and compacted them, and has the key "kept".
+    async fn mostly_free(directory: &Path) -> Node {
+        let node = alone(directory, |config| config.copies_min = 1).await;
+        let put = |key: Vec<u8>, value: Vec<u8>| {
+            node.write(WriteRequest::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }))
+        };
+        for key in 1..=20_u8 {
+            put(vec![key], vec![key; 1 << 20]).await.expect("a write");
+        }
+        eventually("the file to grow", || node.metrics().db_bytes.load(Ordering::Relaxed) > FREE_BYTES_MIN).await;
+
+        let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..DeleteRangeRequest::default() };
+        node.write(WriteRequest::DeleteRange(all)).await.expect("a delete");
+        let revision = put("kept".into(), "value".into()).await.expect("a write").revision;
+        node.write(WriteRequest::Compact { revision }).await.expect("a compaction");
+        node
+    }
+
     #[tokio::test]
     async fn the_file_shrinks_by_itself_after_a_large_delete() {
         let directory = tempfile::tempdir().expect("a directory");
-        let node = alone(directory.path(), |config| config.copies_min = 1).await;
-        let size = || node.metrics().db_bytes.load(Ordering::Relaxed);
-        for key in 1..=20_u8 {
-            let put = PutRequest { key: vec![key].into(), value: vec![key; 1 << 20].into(), ..PutRequest::default() };
-            node.write(WriteRequest::Put(put)).await.expect("a write");
-        }
-        eventually("the file to grow", || size() > FREE_BYTES_MIN).await;
-        let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..DeleteRangeRequest::default() };
-        let revision = node.write(WriteRequest::DeleteRange(all)).await.expect("a delete").revision;
-        node.write(WriteRequest::Compact { revision }).await.expect("a compaction");
-        eventually("the size to fall", || size() < FREE_BYTES_MIN / 2).await;
+        let node = mostly_free(directory.path()).await;
+        eventually("the size to fall", || node.metrics().db_bytes.load(Ordering::Relaxed) < FREE_BYTES_MIN / 2).await;
         let file = node.config().data_dir.join("db.sqlite3");
         eventually("the file to shrink", || file.metadata().is_ok_and(|file| file.len() < FREE_BYTES_MIN / 2)).await;
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_primary_keeps_writing_and_reading_after_its_database_is_rewritten() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = mostly_free(directory.path()).await;
+        let Components { local, log_thread, state, .. } = &*node.components;
+        eventually("the rows to be deleted", || local.readers.footprint() < FREE_BYTES_MIN / 16).await;
+
+        log_thread.with(|db| db.rewrite()).await.expect("the log thread").expect("a rewrite");
+        assert!(local.readers.file_bytes().expect("a size") < FREE_BYTES_MIN / 8);
+
+        let put = PutRequest { key: "later".into(), value: "v".into(), ..PutRequest::default() };
+        node.write(WriteRequest::Put(put)).await.expect("a write");
+        local.wait_durable(state.applied_index()).await.expect("durable");
+        let rows = local.readers.rows_after(Position(0), usize::MAX, usize::MAX).expect("rows");
+        let keys = rows.iter().filter(|row| row.mutation.is_key_change()).filter_map(|row| match &row.mutation {
+            Mutation::Put { key, .. } => Some(&key[..]),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(keys), [&b"kept"[..], b"later"]);
         node.finish().await;
     }
 }
