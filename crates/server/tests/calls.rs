@@ -518,6 +518,22 @@ async fn deadlines_of_client_and_server() {
 }
 
 #[tokio::test]
+async fn each_call_in_a_connections_backlog_gets_its_own_response() {
+    const CALLS: usize = 200;
+    let server = start().await;
+    let kv = server.kv().await;
+    let calls = (0..CALLS).map(async |n| {
+        let mut kv = kv.clone();
+        let name = n.to_string();
+        let revision = kv.put(put(&name, name.clone())).await.unwrap().into_inner().header.unwrap().revision;
+        let stored = kv.range(key(&name)).await.unwrap().into_inner().kvs.remove(0);
+        assert_eq!((stored.mod_revision, &stored.value[..]), (revision, name.as_bytes()));
+        status_of(kv.range(RangeRequest { revision: i64::MAX, ..key(&name) }).await).0
+    });
+    assert_eq!(futures::future::join_all(calls).await, [Code::OutOfRange; CALLS]);
+}
+
+#[tokio::test]
 async fn the_servers_timeout_does_not_limit_a_burst_of_logins() {
     // Of "secret". At cost 12, one check outlasts the timeout.
     const HASH: &str = "$2b$12$t4mTUFUOa8tvchkP.0WC4.c7SN4s9JAnadCRUm49hlcCHziB34GuS";

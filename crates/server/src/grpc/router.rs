@@ -51,7 +51,11 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
     if call.incoming.shared.unary_calls.load(Ordering::Relaxed) >= BACKLOG_CALLS_MIN {
         let serve = async move |site: &Site, metadata, encoded| {
             let service = site.service.clone();
-            in_own_task(async move { service.call_from(addr, metadata, Envelope::decode(rpc, encoded)?).await }).await
+            let handle = async move {
+                // The large future is made in the new task, so that the connection's task does not copy it.
+                Box::pin(service.call_from(addr, metadata, Envelope::decode(rpc, encoded)?)).await
+            };
+            in_own_task(handle).await
         };
         return Work::Here(unary(site, call, rpc, serve).boxed());
     }
