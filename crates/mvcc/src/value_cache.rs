@@ -17,8 +17,9 @@ const HAND_STEPS_MAX: usize = 64;
 /// An insert may visit one more slot for each this many bytes of its value, because a large value displaces many small
 /// ones, whose empty slots remain. The hand then completes a sweep for each quarter of the budget that is inserted.
 const HAND_STEP_BYTES: usize = SLOT_OVERHEAD_BYTES / 4;
-/// Unused values stay while the cache is no larger than this, so a small database is served from memory alone.
-const UNUSED_BYTES_MAX: usize = 8 << 20;
+/// A smaller cache is not swept, so a small database is served from memory alone. A sweep does not stop at this size,
+/// because the values that it left would be scattered, and keep most of the allocator's pages in use.
+const SWEPT_BYTES_MIN: usize = 8 << 20;
 /// The slots that one step of [`ValueCache::evict_unused`] visits.
 const SWEEP_STEP_SLOTS: usize = 2048;
 
@@ -162,11 +163,12 @@ impl ValueCache {
     /// Takes one step of a sweep that evicts the values that were neither inserted nor read since the previous sweep.
     /// Returns `None` when the sweep is complete.
     pub(crate) fn evict_unused(&mut self, sweep: CacheSweep) -> Option<CacheSweep> {
+        if sweep.next_slot == 0 && self.bytes < SWEPT_BYTES_MIN {
+            return None;
+        }
+
         let end = self.positions.len().min(sweep.next_slot + SWEEP_STEP_SLOTS);
         for at in sweep.next_slot..end {
-            if self.bytes <= UNUSED_BYTES_MAX {
-                return None;
-            }
             self.evict_unless_marked(at, USED);
         }
         (end < self.positions.len()).then_some(CacheSweep { next_slot: end })
@@ -244,8 +246,7 @@ mod tests {
         let slots: Vec<u32> = (1..=VALUES).map(|n| cache.insert(Position(n), vec![0; VALUE_BYTES].into())).collect();
         let is_cached = |cache: &ValueCache, n: u64| cache.get(slots[n as usize - 1], Position(n)).is_some();
         let sweep = |cache: &mut ValueCache| {
-            let steps = std::iter::successors(Some(CacheSweep::default()), |&sweep| cache.evict_unused(sweep));
-            assert!(steps.count() > 1);
+            std::iter::successors(Some(CacheSweep::default()), |&sweep| cache.evict_unused(sweep)).for_each(drop);
         };
 
         let full = cache.bytes();
@@ -259,8 +260,11 @@ mod tests {
 
         assert!(is_cached(&cache, 2));
         sweep(&mut cache);
-        assert_eq!([1, 2, 3].map(|n| is_cached(&cache, n)), [false, true, false]);
-        assert!((UNUSED_BYTES_MAX - 2 * VALUE_BYTES..=UNUSED_BYTES_MAX).contains(&cache.bytes()), "{}", cache.bytes());
+        assert_eq!(cache.bytes(), VALUE_BYTES + SLOT_OVERHEAD_BYTES);
+
+        sweep(&mut cache);
+        sweep(&mut cache);
+        assert!(is_cached(&cache, 2), "a small cache is not swept");
     }
 
     #[test]

@@ -28,6 +28,8 @@ enum Op {
     /// Compacts this far below the visible revision.
     Compact(i64),
     RemoveRows,
+    /// Frees the recent events that the database has, except this many revisions.
+    Release(i64),
     Open,
     Close(usize),
     Create(usize, CreateOp),
@@ -100,6 +102,7 @@ fn plain_op() -> impl Strategy<Value = Op> {
         5 => (0i64..6).prop_map(Op::Store),
         1 => (0i64..8).prop_map(Op::Compact),
         1 => Just(Op::RemoveRows),
+        1 => (0i64..3).prop_map(Op::Release),
         1 => Just(Op::Open),
         1 => any::<usize>().prop_map(Op::Close),
         4 => (any::<usize>(), create_op()).prop_map(|(s, c)| Op::Create(s, c)),
@@ -237,6 +240,10 @@ impl Run {
             Op::Compact(back) => {
                 let to = self.world.lock().visible.0 - back;
                 self.world.compact(Revision(to));
+            }
+            Op::Release(kept) => {
+                let stored = self.world.lock().readable;
+                self.hub.release_through(Revision(stored.0 - kept));
             }
             Op::RemoveRows => self.world.remove_rows(),
             Op::Open => {
