@@ -60,6 +60,7 @@ pub use open::{LocalDb, OpenOptions};
 pub use progress::{LogEnd, Progress, TermRun, Uploaded};
 pub use readers::Readers;
 pub use restore::{Restore, RestoreEnd, Restored};
+pub use rewrite::Rewritten;
 pub use row_batch::{KeyChange, RowBatch, RowMeta};
 pub use scan::{ScanEnd, ScanOptions};
 pub use stable_scan::StableScan;

@@ -80,5 +80,6 @@ pub(crate) fn copy(writer: &mut Writer) -> Result<(), Error> {
     }
 
     writer.state.amend(|ledger| _ = ledger.notes.insert(UNCONFIRMED_NOTE.to_owned(), b"1".to_vec()));
-    writer.replace_with_copy(restore)
+    let copy = writer.complete_copy(restore)?;
+    writer.install(&copy)
 }

@@ -17,6 +17,7 @@ use std::fmt::Display;
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The pool's size limit. Further readers wait for a connection.
 pub(crate) const CONNECTIONS_MAX: usize = 32;
@@ -393,6 +394,20 @@ impl Readers {
             self.pool.changed.wait(&mut state);
         }
         state.idle.clear();
+    }
+
+    /// Like [`pause`](Self::pause), but gives up and resumes if a read outlasts `timeout`. Returns whether it has paused.
+    pub(crate) fn pause_within(&self, timeout: Duration) -> bool {
+        let mut state = self.pool.state.lock();
+        state.paused = true;
+        self.pool.changed.wait_while_for(&mut state, |state| state.in_use > 0, timeout);
+        let is_paused = state.in_use == 0;
+        drop(state);
+
+        if !is_paused {
+            self.resume();
+        }
+        is_paused
     }
 
     pub(crate) fn resume(&self) {

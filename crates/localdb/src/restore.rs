@@ -122,19 +122,22 @@ impl Writer {
     /// # Errors
     /// After an error, either the old or the new database is in place, complete. If the disk failed or the database
     /// could not be reopened, the writer returns [`Error::Stopped`] from then on. After [`Error::DiskFull`] or an error
-    /// that [`Error::is_busy`], this call can be retried, even while other calls return [`Error::Stopped`].
+    /// that [`Error::is_busy`], this call can be retried. A write then first tries to reopen the database.
     pub fn install(&mut self, restored: &Restored) -> Result<(), Error> {
         if std::mem::take(&mut self.can_retry_reopen) {
             self.stopped = None;
         }
         self.check_stopped()?;
 
-        self.readers.pause();
-        self.shared.index_cache.lock().remove();
-
         let new_path = &restored.file.0;
         // An earlier attempt may have done the rename already.
         let was_renamed = self.restored.as_ref() == Some(new_path);
+        let is_unchanged = restored.inventory.state.commits == self.state.commits;
+        assert!(was_renamed || is_unchanged, "a restore would discard a later commit");
+
+        self.readers.pause();
+        self.shared.index_cache.lock().remove();
+
         let switched = if was_renamed { self.shared.dir.sync() } else { self.rename_into_place(new_path) };
         // The rename may have succeeded although the sync after it failed.
         let is_renamed = self.restored.as_ref() == Some(new_path);
@@ -227,6 +230,16 @@ impl Writer {
         files::rename(new, &path).map_err(|e| Error::io(&path, "renaming the restored database to", e))?;
         self.restored = Some(new.to_path_buf());
         self.shared.dir.sync()
+    }
+
+    /// Reopens the database if only a transient error kept an installation from doing so.
+    pub(crate) fn retry_reopen(&mut self) -> Result<(), Error> {
+        if self.can_retry_reopen {
+            self.reopen()?;
+            self.can_retry_reopen = false;
+            self.stopped = None;
+        }
+        Ok(())
     }
 
     fn reopen(&mut self) -> Result<(), Error> {
@@ -532,8 +545,9 @@ mod tests {
         FULL.store(true, Ordering::Relaxed);
         let refused = writer.install(&restored);
         assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
+        FULL.store(true, Ordering::Relaxed);
         let refused = writer.set_promised_term(Term(9));
-        assert!(matches!(refused, Err(Error::Stopped { .. })), "{refused:?}");
+        assert!(refused.as_ref().is_err_and(Error::is_disk_full), "{refused:?}");
         writer.install(&restored).expect("there is room again");
         assert_eq!(writer.end().revision, Revision(3));
         writer.set_promised_term(Term(9)).expect("it is written to again");

@@ -61,7 +61,7 @@ pub struct Writer {
     /// The failure after which writes are refused.
     pub(crate) stopped: Option<String>,
     /// Whether `stopped` is transient: a full disk or another program's lock prevented reopening the database after a
-    /// restore, and the install can be retried.
+    /// restore, and the install or the next write can try again.
     pub(crate) can_retry_reopen: bool,
     /// The temporary path of the last restore that was renamed into place.
     pub(crate) restored: Option<PathBuf>,
@@ -359,6 +359,7 @@ impl Writer {
         change: impl FnOnce(&Connection) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
         netsy_runtime::serving::assert_may_wait();
+        self.retry_reopen()?;
         self.check_stopped()?;
         if let Some(error) = netsy_runtime::simulation::disk_error() {
             return Err(Error::io(self.shared.dir.database(), doing, error));

@@ -462,7 +462,7 @@ fn a_rewrite_frees_all_pages_and_changes_nothing_else() {
     let in_use = readers.in_use_bytes().expect("size");
     assert!(readers.size_bytes().expect("size") > in_use);
 
-    writer.rewrite().expect("rewrite");
+    assert_eq!(writer.rewrite().expect("rewrite"), netsy_localdb::Rewritten::Done);
     assert!(readers.file_bytes().expect("size") <= in_use);
     assert!(content(&writer, &readers) == before);
     let scanned = scan.next_rows(usize::MAX, usize::MAX).expect("rows");

@@ -132,7 +132,7 @@ pub(crate) fn downgrade(service: &Service, request: &DowngradeRequest) -> Status
     }
 }
 
-/// Defragment. As in etcd, the response has no header. Unlike in etcd, it does not block other calls.
+/// Defragment. As in etcd, the response has no header. Unlike in etcd, the node keeps serving reads.
 pub(crate) async fn defragment(service: &Service, _: &RequestContext, _: DefragmentRequest) -> Result<Body, Status> {
     service.node.defragment().await.map_err(status)?;
     Ok(Body::of(&DefragmentResponse { header: None }))

@@ -5,6 +5,7 @@ use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::write::LogThread;
+use netsy_localdb::Rewritten;
 use netsy_runtime::simulation::{self, limit};
 use netsy_runtime::thread_cpu_time;
 use std::sync::Arc;
@@ -76,15 +77,18 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
     let is_real = simulation::current().is_none();
     let mut paced_pages = 1;
     let mut next_fit_check = Instant::now();
+    let mut may_rewrite = true;
     loop {
         let began = Instant::now();
         let mut step_pages = paced_pages;
         if pace.finishes_at_once && began >= next_fit_check {
             next_fit_check = began + AT_ONCE_CHECK_INTERVAL;
-            match long_step(local).await {
+            match long_step(local, may_rewrite).await {
                 Some(LongStep::Rewrite) => {
-                    log_thread.with(|db| db.rewrite()).await?.map_err(failed)?;
-                    break;
+                    if log_thread.with(|db| db.rewrite()).await?.map_err(failed)? == Rewritten::Done {
+                        break;
+                    }
+                    may_rewrite = false;
                 }
                 Some(LongStep::Vacuum) => step_pages = u32::MAX,
                 None => {}
@@ -125,10 +129,10 @@ enum LongStep {
 
 impl LongStep {
     /// The cheaper one of those for which the disk has space.
-    fn choose(size: u64, in_use: u64, disk: Disk) -> Option<Self> {
+    fn choose(size: u64, in_use: u64, disk: Disk, may_rewrite: bool) -> Option<Self> {
         let free = size.saturating_sub(in_use);
         let is_mostly_free = free > in_use.max(FREE_BYTES_MIN);
-        if is_mostly_free && !disk.lacks(2 * in_use + FREE_BYTES_MIN) {
+        if may_rewrite && is_mostly_free && !disk.lacks(2 * in_use + FREE_BYTES_MIN) {
             return Some(Self::Rewrite);
         }
 
@@ -137,9 +141,9 @@ impl LongStep {
     }
 }
 
-async fn long_step(local: &LocalLog) -> Option<LongStep> {
+async fn long_step(local: &LocalLog, may_rewrite: bool) -> Option<LongStep> {
     let (size, in_use) = size_and_in_use(local).await.ok()?;
-    LongStep::choose(size, in_use, Disk::of(local.readers.path()).await.ok()?)
+    LongStep::choose(size, in_use, Disk::of(local.readers.path()).await.ok()?, may_rewrite)
 }
 
 /// New writes reuse free pages. Compactions at equal intervals free up to half of the file, and the next interval fills that
@@ -166,7 +170,7 @@ impl Schedule {
 mod tests {
     use super::*;
     use crate::handle::{Components, Node};
-    use crate::test_nodes::{alone, eventually};
+    use crate::test_nodes::{alone, eventually, wait_for};
     use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
     use netsy_api::ids::Position;
     use netsy_api::log::Mutation;
@@ -193,7 +197,7 @@ mod tests {
     #[test]
     fn a_defragmentation_takes_the_cheapest_long_step_that_fits_the_disk() {
         let choose = |size: u64, in_use: u64, available: u64| {
-            LongStep::choose(size << 20, in_use << 20, Disk { size: u64::MAX, available: available << 20 })
+            LongStep::choose(size << 20, in_use << 20, Disk { size: u64::MAX, available: available << 20 }, true)
         };
         assert_eq!(choose(1_000, 100, 300), Some(LongStep::Rewrite));
         assert_eq!(choose(1_000, 900, 5_000), Some(LongStep::Vacuum));
@@ -243,7 +247,9 @@ mod tests {
         let Components { local, log_thread, state, .. } = &*node.components;
         eventually("the rows to be deleted", || local.readers.footprint() < FREE_BYTES_MIN / 16).await;
 
-        log_thread.with(|db| db.rewrite()).await.expect("the log thread").expect("a rewrite");
+        // A background read may be in the way.
+        let rewrite = async || log_thread.with(|db| db.rewrite()).await.expect("the log thread").expect("no error");
+        wait_for("a rewrite", async || rewrite().await == Rewritten::Done).await;
         assert!(local.readers.file_bytes().expect("a size") < FREE_BYTES_MIN / 8);
 
         let put = PutRequest { key: "later".into(), value: "v".into(), ..PutRequest::default() };
