@@ -101,6 +101,18 @@ impl State {
         self.batches.partition_point(|batch| batch.last() <= durable)
     }
 
+    /// The total bytes pushed through the evicted entry `index`, interpolated between the marks around it, or the last
+    /// mark and the `oldest` batch. Before the first mark, it is 0.
+    fn estimate_offset(&self, index: LogIndex, oldest: &EntryBatch) -> u64 {
+        let (reached, later) = self.marks.split_at(self.marks.partition_point(|(marked, _)| *marked <= index));
+        let Some(&(from, from_offset)) = reached.last() else { return 0 };
+        let last_evicted = (LogIndex(oldest.first().0 - 1), oldest.before);
+        let &(to, to_offset) = later.first().unwrap_or(&last_evicted);
+
+        let entry_bytes = (to_offset - from_offset) / (to.0 - from.0);
+        from_offset + (index.0 - from.0) * entry_bytes
+    }
+
     /// Whether the oldest batch must leave memory. Replicas that still need it then read from the local database.
     fn is_too_large(&self) -> bool {
         // The newest batch stays, whatever its size.
@@ -248,9 +260,7 @@ impl Window {
             let bytes_in_batch: usize = durable_entries.map(|entry| entry_cost(entry)).sum();
             first_lacking.before + bytes_in_batch as u64
         } else {
-            // Only some evicted entries leave a mark with their byte offset, so this overestimates the lag.
-            let marks_reached = state.marks.partition_point(|(index, _)| *index <= durable);
-            state.marks[..marks_reached].last().map_or(0, |(_, offset)| *offset)
+            state.estimate_offset(durable, first_lacking)
         };
 
         pushed - durable_bytes
@@ -364,10 +374,19 @@ mod tests {
         for (durable, lacks) in [(204, 0), (203, 1), (202, 2), (150, 54)] {
             assert_eq!(window.bytes_after(LogIndex(durable)), lacks * one, "{durable}");
         }
-        // Evicted entries are counted to within one batch, and earlier terms not at all.
+        // Evicted entries are estimated, and earlier terms are not counted.
         assert_eq!(window.bytes_after(LogIndex(24)), 180 * one);
-        assert_eq!(window.bytes_after(LogIndex(25)), 180 * one);
+        assert_eq!(window.bytes_after(LogIndex(25)), 179 * one);
         assert_eq!(window.bytes_after(LogIndex(2)), 200 * one);
+    }
+
+    #[test]
+    fn a_release_does_not_inflate_the_lag_of_a_replica_that_is_close() {
+        let window = Window::default();
+        (1..=1_500).for_each(|index| window.push(&[entry(index, 1_000)]));
+        let lag = window.bytes_after(LogIndex(1_497));
+        window.release_through(LogIndex(1_500));
+        assert_eq!(window.bytes_after(LogIndex(1_497)), lag);
     }
 
     #[test]
