@@ -45,5 +45,5 @@ pub use client::{Client, Watch};
 pub use context::{Connection, Metadata};
 pub use maintenance::alarm_name;
 pub use migration::MIGRATION_VARIABLES;
-pub use service::{Limits, Options, Service};
+pub use service::{Limits, Options, Service, in_own_task};
 pub use write_history::WriteSample;

@@ -247,8 +247,8 @@ impl Service {
     }
 }
 
-/// Runs `work`, which may compute for long, in a task of its own. Dropping the future ends the task.
-pub(crate) async fn in_own_task<T: Send + 'static>(
+/// Runs `work` in a task of its own, where another core can take it. Dropping the future ends the task.
+pub async fn in_own_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
     let mut tasks = JoinSet::new();

@@ -10,9 +10,8 @@ use crate::site::Site;
 use crate::transport::refusals::log_refusal;
 use crate::transport::{Incoming, Work};
 use futures::FutureExt;
-use futures::future::RemoteHandle;
 use http::{HeaderValue, Method, Response, StatusCode};
-use netsy_node::trace;
+use netsy_service::in_own_task;
 use netsy_service::request::Envelope;
 use netsy_service::rpc::{Flow, Rpc};
 use std::sync::Arc;
@@ -67,14 +66,6 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
     let likely_immediate =
         matches!(rpc, Rpc::Range | Rpc::LeaseLeases | Rpc::MemberList | Rpc::Status | Rpc::HealthCheck);
     if likely_immediate { Work::Here(work) } else { Work::Queued(work) }
-}
-
-/// Runs `work` where another core can take it. As for any future, dropping the result cancels it, and polling that
-/// passes on its panic.
-fn in_own_task<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> RemoteHandle<T> {
-    let (task, output) = trace::within(trace::current(), work).remote_handle();
-    netsy_runtime::spawn(task);
-    output
 }
 
 pub(crate) fn is_grpc(incoming: &Incoming) -> bool {
