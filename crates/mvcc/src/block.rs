@@ -222,6 +222,18 @@ impl<T> Block<T> {
         self.shrink();
     }
 
+    /// Moves the content into new allocations.
+    pub(crate) fn reallocate(&mut self)
+    where
+        T: Copy,
+    {
+        self.prefix = self.prefix.clone();
+        self.heads = self.heads.clone();
+        self.ends = self.ends.clone();
+        self.suffixes = self.suffixes.clone();
+        self.items = self.items.clone();
+    }
+
     fn shrink(&mut self) {
         self.suffixes.shrink_to_fit();
         self.ends.shrink_to_fit();

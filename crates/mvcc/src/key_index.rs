@@ -267,6 +267,17 @@ struct LeafLocation {
 }
 
 impl KeyIndex {
+    /// Allocates the leaves of the branch with this number again. Returns false if there is no such branch.
+    pub(crate) fn repack_branch(&mut self, number: usize) -> bool {
+        let Some(branch) = self.branches.get_mut(number) else { return false };
+        for at in 0..branch.leaves.len() {
+            if let Some(leaf) = branch.leaves.item_mut(at) {
+                leaf.reallocate();
+            }
+        }
+        true
+    }
+
     fn find_leaf(&self, key: &[u8]) -> Option<LeafLocation> {
         let branch = self.branches.partition_point(|b| *b.start <= *key).saturating_sub(1);
         let leaf = match self.branches.get(branch)?.leaves.find(key) {

@@ -43,6 +43,7 @@ mod result_size;
 mod rollback;
 mod store;
 mod superseded;
+mod sweep;
 pub mod system_records;
 mod txn;
 mod txn_reader;
@@ -68,9 +69,9 @@ pub use range_reader::{RangeReader, RangeResult};
 pub use request::{Evaluated, OpResult, Outcome, TxnResult, WriteRequest};
 pub use result_size::ResultEstimate;
 pub use store::{Store, StoreConfig};
+pub use sweep::CacheSweep;
 pub use txn_reader::TxnReader;
 pub use types::{Event, EventKind, KvRef, ValueRef, ValueSource};
-pub use value_cache::CacheSweep;
 
 /// The minimum lease TTL in seconds. As in etcd, a shorter TTL is raised to it.
 pub const LEASE_TTL_SECONDS_MIN: i64 = 2;

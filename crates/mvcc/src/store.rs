@@ -11,7 +11,7 @@ use crate::prefix_quota::Ledger;
 use crate::superseded::Superseded;
 use crate::system_records::SystemRecords;
 use crate::types::{KvRef, ValueRef, ValueSource};
-use crate::value_cache::{CacheSweep, ValueCache};
+use crate::value_cache::ValueCache;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::{AlarmKind, ENTRY_BYTES_MAX, Entry};
@@ -261,12 +261,6 @@ impl Store {
     /// Reports that the local database has the rows up to `position`, so that their values can be evicted.
     pub fn written_through(&mut self, position: Position) {
         self.cache.set_written_through(position);
-    }
-
-    /// Takes one short step of a sweep that evicts the cached values that nobody has used since the previous sweep.
-    /// Returns `None` when the sweep is complete.
-    pub fn evict_unused_values(&mut self, sweep: CacheSweep) -> Option<CacheSweep> {
-        self.cache.evict_unused(sweep)
     }
 
     /// The last position whose value may be evicted.

@@ -28,12 +28,6 @@ const READ: u8 = 1;
 /// A slot's mark: its value was inserted or read since the last sweep for unused values.
 const USED: u8 = 2;
 
-/// Where a sweep for unused values continues. The default is its start.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct CacheSweep {
-    next_slot: usize,
-}
-
 /// The cache. The key index refers to a value by its slot and the position of its row.
 #[derive(Debug)]
 pub(crate) struct ValueCache {
@@ -161,17 +155,17 @@ impl ValueCache {
     }
 
     /// Takes one step of a sweep that evicts the values that were neither inserted nor read since the previous sweep.
-    /// Returns `None` when the sweep is complete.
-    pub(crate) fn evict_unused(&mut self, sweep: CacheSweep) -> Option<CacheSweep> {
-        if sweep.next_slot == 0 && self.bytes < SWEPT_BYTES_MIN {
+    /// A sweep begins at slot 0. Returns the next step's `first_slot`, unless the sweep is complete.
+    pub(crate) fn evict_unused(&mut self, first_slot: usize) -> Option<usize> {
+        if first_slot == 0 && self.bytes < SWEPT_BYTES_MIN {
             return None;
         }
 
-        let end = self.positions.len().min(sweep.next_slot + SWEEP_STEP_SLOTS);
-        for at in sweep.next_slot..end {
+        let end = self.positions.len().min(first_slot + SWEEP_STEP_SLOTS);
+        for at in first_slot..end {
             self.evict_unless_marked(at, USED);
         }
-        (end < self.positions.len()).then_some(CacheSweep { next_slot: end })
+        (end < self.positions.len()).then_some(end)
     }
 
     fn evict(&mut self, steps_max: usize) {
@@ -246,7 +240,7 @@ mod tests {
         let slots: Vec<u32> = (1..=VALUES).map(|n| cache.insert(Position(n), vec![0; VALUE_BYTES].into())).collect();
         let is_cached = |cache: &ValueCache, n: u64| cache.get(slots[n as usize - 1], Position(n)).is_some();
         let sweep = |cache: &mut ValueCache| {
-            std::iter::successors(Some(CacheSweep::default()), |&sweep| cache.evict_unused(sweep)).for_each(drop);
+            std::iter::successors(Some(0), |&slot| cache.evict_unused(slot)).for_each(drop);
         };
 
         let full = cache.bytes();
