@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 const SEARCHED: u64 = 400;
 
 const SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::BlindManifestWrite, 5),
+    (Mutant::BlindManifestWrite, 1),
     (Mutant::CommitQuorumMinusOne, 9),
-    (Mutant::DeposedSendsNewCommit, 33),
+    (Mutant::DeposedSendsNewCommit, 109),
     (Mutant::ForwardAgain, 2),
     (Mutant::GcNewest, 8),
-    (Mutant::LeasedReadBeforeApply, 41),
+    (Mutant::LeasedReadBeforeApply, 65),
     (Mutant::NoSeal, 1),
     (Mutant::NoTailNoTermCheck, 1),
     (Mutant::NoTailUpload, 1),
@@ -23,7 +23,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::OwnRegistrationLooksNewer, 74),
     (Mutant::ProofAlone, 2),
     (Mutant::ReadAcrossInstall, 48),
-    (Mutant::ReadBeforeReady, 1),
+    (Mutant::ReadBeforeReady, 2),
     (Mutant::RecoverByTimer, 12),
     (Mutant::ReplicaAheadOfPrimary, 11),
     (Mutant::RowsGoBeforeLogged, 1),
