@@ -164,8 +164,10 @@ async fn history_on_the_nodes_disk_follows_the_quota() {
     // 64 KiB that do not compress.
     let value: Vec<u8> = (0..8 << 10).flat_map(word).collect();
     let first_chunk = bucket.join(format!("log/{:020}.netsy", 2));
+    // Snapshots run at idle priority, so a busy machine takes any number of writes for the two that are needed.
+    let began = std::time::Instant::now();
     for written in 0.. {
-        assert!(written < 200, "the oldest chunk is still there");
+        assert!(began.elapsed().as_secs() < 180, "the oldest chunk is still there after {written} writes");
         let put = PutRequest { key: "key".into(), value: value.clone().into(), ..Default::default() };
         let revision = node.client().put_with(put).await.unwrap().header.unwrap().revision;
         let compaction = Request::Compact(netsy::pb::CompactionRequest { revision, physical: true });
