@@ -143,8 +143,11 @@ fn a_move_continues_after_the_other_member_crashed_before_the_first_seal() {
 
         cluster.restart_with_bucket(PRIMARY, bucket).await;
         cluster.start(PRIMARY);
-        cluster.until("a node serves", || cluster.primary().is_some()).await;
-        cluster.call(super::put("later")).await;
+        cluster
+            .until("n0 runs, and a node serves", || cluster.is_running(PRIMARY) && cluster.primary().is_some())
+            .await;
+        let primary = cluster.primary().expect("a Primary");
+        cluster.succeeded(cluster.send(primary, super::put("later"))).await;
         cluster.until("the new bucket has a snapshot", || cluster.has_snapshot()).await;
     });
 }
