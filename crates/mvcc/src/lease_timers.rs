@@ -69,17 +69,9 @@ impl LeaseTimers {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Outcome, Renewal, Store, StoreConfig, ValueError, ValueSource, WriteRequest};
-    use bytes::Bytes;
-    use netsy_api::ids::{LeaseId, Position, Term, UnixMillis};
-
-    struct NoValues;
-
-    impl ValueSource for NoValues {
-        fn value(&self, _: Position) -> Result<Bytes, ValueError> {
-            Err(ValueError::NotFetched)
-        }
-    }
+    use crate::types::NoValues;
+    use crate::{Outcome, Renewal, Store, StoreConfig, WriteRequest};
+    use netsy_api::ids::{LeaseId, Term, UnixMillis};
 
     fn write(store: &mut Store, request: WriteRequest) -> Option<Outcome> {
         let outcome = store.evaluate(Term(1), UnixMillis(0), &request, &NoValues).ok().map(|done| done.outcome);

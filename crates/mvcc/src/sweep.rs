@@ -52,18 +52,10 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{StoreConfig, ValueError, ValueRef, ValueSource, WriteRequest};
-    use bytes::Bytes;
+    use crate::types::NoValues;
+    use crate::{StoreConfig, ValueRef, WriteRequest};
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_api::ids::{Position, Revision, Term, UnixMillis};
-
-    struct NoValues;
-
-    impl ValueSource for NoValues {
-        fn value(&self, at: Position) -> Result<Bytes, ValueError> {
-            Err(ValueError::NoRow(at))
-        }
-    }
 
     #[test]
     fn a_sweep_that_frees_the_values_repacks_the_index_and_keeps_every_key() {

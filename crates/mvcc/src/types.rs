@@ -57,3 +57,14 @@ pub trait ValueSource {
     /// The value in the row at `at`.
     fn value(&self, at: Position) -> Result<Bytes, ValueError>;
 }
+
+/// For tests whose writes read no value from the database.
+#[cfg(test)]
+pub(crate) struct NoValues;
+
+#[cfg(test)]
+impl ValueSource for NoValues {
+    fn value(&self, _: Position) -> Result<Bytes, ValueError> {
+        Err(ValueError::NotFetched)
+    }
+}

@@ -1,18 +1,10 @@
 use super::*;
-use crate::{Evaluated, LoadEnd, Outcome, RowMeta, RowMutation, StoreConfig, ValueError, ValueSource, WriteRequest};
-use bytes::Bytes;
+use crate::types::NoValues;
+use crate::{Evaluated, LoadEnd, Outcome, RowMeta, RowMutation, StoreConfig, WriteRequest};
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use netsy_api::ids::{Term, UnixMillis};
 use netsy_api::log::Entry;
-
-struct NoValues;
-
-impl ValueSource for NoValues {
-    fn value(&self, _: Position) -> Result<Bytes, ValueError> {
-        Err(ValueError::NotFetched)
-    }
-}
 
 fn empty(quotas: &[(&str, u64)]) -> Store {
     let quota = |&(pattern, bytes_max): &(&str, u64)| PrefixQuota { pattern: pattern.to_owned(), bytes_max };
